@@ -12,8 +12,7 @@
 use std::alloc::{GlobalAlloc, Layout};
 
 use libmimalloc_sys::{
-    mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc,
-    mi_zalloc_aligned,
+    mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
 };
 
 /// The alignment that `mi_malloc` gives every block of at least this size.
@@ -66,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn allocator_aligns_every_size_as_asked() {
+    fn allocator_honours_alignment_for_every_size() {
         for align in [1, 2, 4, 8, 16, 32, 64, 4096] {
             for size in 1..=300 {
                 let layout = |size| Layout::from_size_align(size, align).unwrap();

@@ -19,13 +19,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
 use steadfast_raft::sys::clock::{Clock, SystemClock};
 use time::{Duration, OffsetDateTime};
 
-/// The long help text.
 pub(crate) const HELP: &str = "\
 Creates a CA and TLS certificates for nodes and clients.
 
@@ -45,12 +43,12 @@ const CA_DAYS: u32 = 3650;
 /// How far certificates are backdated, to allow for clock skew.
 const BACKDATE: Duration = Duration::hours(1);
 /// File modes: world-readable, and owner only.
-const PUBLIC: u32 = 0o644;
-const SECRET: u32 = 0o600;
+const PUBLIC_MODE: u32 = 0o644;
+const SECRET_MODE: u32 = 0o600;
 
 /// The flags of `steadfast certs`.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Flags {
+pub(crate) struct CertsFlags {
     /// A node's host names and IP addresses, comma-separated
     #[arg(value_name = "HOST[,HOST...]")]
     nodes: Vec<String>,
@@ -79,18 +77,16 @@ pub(crate) struct LocalCertificates {
     pub(crate) node: PathBuf,
 }
 
-/// The subject of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Subject<'a> {
+enum CertificateSubject<'a> {
     /// A node with these host names.
     Node(&'a [&'a str]),
     Client(&'a str),
 }
 
-/// Creates the requested certificates and prints their files.
-pub(crate) fn run(flags: &Flags) -> anyhow::Result<()> {
-    let made = make(flags)?;
-    let Flags { dir, days, .. } = flags;
+pub(crate) fn run(flags: &CertsFlags) -> anyhow::Result<()> {
+    let made = create_certificates(flags)?;
+    let CertsFlags { dir, days, .. } = flags;
     let mut text = format!("in {}:\n", dir.display());
     text += "  ca.pem  for --tls-ca on nodes and --ca on clients\n";
     for (name, flag) in made {
@@ -102,41 +98,39 @@ pub(crate) fn run(flags: &Flags) -> anyhow::Result<()> {
 }
 
 impl LocalCertificates {
-    /// Creates the certificates in this directory.
-    pub(crate) fn make(dir: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn create(dir: &Path) -> anyhow::Result<Self> {
         let nodes = vec!["localhost".to_owned()];
         let (dir, clients) = (dir.to_owned(), Vec::new());
-        make(&Flags { nodes, clients, dir: dir.clone(), days: 365, new_ca: false })?;
+        create_certificates(&CertsFlags { nodes, clients, dir: dir.clone(), days: 365, new_ca: false })?;
         Ok(Self { ca: dir.join("ca.pem"), node: dir.join("localhost.pem") })
     }
 }
 
 /// Returns the names of the new files, each with the setting that uses it.
-fn make(flags: &Flags) -> anyhow::Result<Vec<(String, &'static str)>> {
+fn create_certificates(flags: &CertsFlags) -> anyhow::Result<Vec<(String, &'static str)>> {
     let nodes: Vec<Vec<&str>> = flags.nodes.iter().map(|node| node.split(',').collect()).collect();
-    let holders = nodes.iter().map(|names| Subject::Node(names));
-    let holders: Vec<_> =
-        holders.chain(flags.clients.iter().map(|it| Subject::Client(it))).collect();
-    check(&holders)?;
+    let holders = nodes.iter().map(|names| CertificateSubject::Node(names));
+    let holders: Vec<_> = holders.chain(flags.clients.iter().map(|it| CertificateSubject::Client(it))).collect();
+    validate_subjects(&holders)?;
     let dir = &flags.dir;
     fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
-    let ca = ca(dir, flags.new_ca)?;
+    let ca = load_or_create_ca(dir, flags.new_ca)?;
     let mut made = Vec::new();
     for holder in holders {
         let (name, flag) = match holder {
-            Subject::Node(names) => (format!("{}.pem", names[0]), "--tls-cert of this node"),
-            Subject::Client(name) => (format!("client-{name}.pem"), "--cert of this client"),
+            CertificateSubject::Node(names) => (format!("{}.pem", names[0]), "--tls-cert of this node"),
+            CertificateSubject::Client(name) => (format!("client-{name}.pem"), "--cert of this client"),
         };
-        let key = new_key()?;
-        let signed = params(holder, flags.days)?.signed_by(&key, &ca)?;
-        write(&dir.join(&name), &(signed.pem() + &key.serialize_pem()), SECRET)?;
+        let key = generate_key()?;
+        let signed = certificate_params(holder, flags.days)?.signed_by(&key, &ca)?;
+        write_atomically(&dir.join(&name), &(signed.pem() + &key.serialize_pem()), SECRET_MODE)?;
         made.push((name, flag));
     }
     Ok(made)
 }
 
 /// Rejects names that are invalid in a certificate or would share a file.
-fn check(holders: &[Subject<'_>]) -> anyhow::Result<()> {
+fn validate_subjects(holders: &[CertificateSubject<'_>]) -> anyhow::Result<()> {
     if holders.is_empty() {
         bail!("no hosts given; list the nodes' hosts: steadfast certs db1.example db2.example");
     }
@@ -144,16 +138,13 @@ fn check(holders: &[Subject<'_>]) -> anyhow::Result<()> {
     let mut files = BTreeSet::new();
     for holder in holders {
         let (names, file) = match holder {
-            Subject::Node(names) => (*names, names[0].to_owned()),
-            Subject::Client(name) => (std::slice::from_ref(name), format!("client-{name}")),
+            CertificateSubject::Node(names) => (*names, names[0].to_owned()),
+            CertificateSubject::Client(name) => (std::slice::from_ref(name), format!("client-{name}")),
         };
         for name in names {
-            let is_name =
-                name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.bytes().all(plain);
+            let is_name = name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.bytes().all(plain);
             if !is_name && name.parse::<IpAddr>().is_err() {
-                bail!(
-                    "{name:?} is not a host name or IP address; omit the port. Nothing was created"
-                );
+                bail!("{name:?} is not a host name or IP address; omit the port. Nothing was created");
             }
         }
         if !files.insert(file.clone()) || file == "ca" {
@@ -166,8 +157,7 @@ fn check(holders: &[Subject<'_>]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the CA in a directory, and makes it if there is none.
-fn ca(dir: &Path, is_new: bool) -> anyhow::Result<Issuer<'static, KeyPair>> {
+fn load_or_create_ca(dir: &Path, is_new: bool) -> anyhow::Result<Issuer<'static, KeyPair>> {
     let (certificate, secret) = (dir.join("ca.pem"), dir.join("ca.key"));
     let before = match fs::read_to_string(&certificate) {
         Ok(text) => Some(text),
@@ -177,49 +167,45 @@ fn ca(dir: &Path, is_new: bool) -> anyhow::Result<Issuer<'static, KeyPair>> {
         }
     };
     if !is_new && before.is_some() {
-        let key = fs::read_to_string(&secret).with_context(|| {
-            format!("{} cannot be read; the CA needs it to sign certificates", secret.display())
-        })?;
-        let key = KeyPair::from_pem(&key)
-            .with_context(|| format!("{} is not a private key", secret.display()))?;
+        let key = fs::read_to_string(&secret)
+            .with_context(|| format!("{} cannot be read; the CA needs it to sign certificates", secret.display()))?;
+        let key = KeyPair::from_pem(&key).with_context(|| format!("{} is not a private key", secret.display()))?;
         return Ok(Issuer::new(ca_params(&key)?, key));
     }
-    let key = new_key()?;
+    let key = generate_key()?;
     let params = ca_params(&key)?;
     let text = params.self_signed(&key)?.pem() + &before.unwrap_or_default();
-    write(&secret, &key.serialize_pem(), SECRET)?;
-    write(&certificate, &text, PUBLIC)?;
+    write_atomically(&secret, &key.serialize_pem(), SECRET_MODE)?;
+    write_atomically(&certificate, &text, PUBLIC_MODE)?;
     Ok(Issuer::new(params, key))
 }
 
 /// Generates a P-256 key. With rcgen's default, P-384, each handshake costs milliseconds.
-fn new_key() -> Result<KeyPair, rcgen::Error> {
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
-/// Describes the CA that has this key.
 fn ca_params(key: &KeyPair) -> anyhow::Result<CertificateParams> {
-    let mut params = valid_for(CA_DAYS, Vec::new())?;
-    let id: String =
-        params.key_identifier(key).iter().take(4).map(|it| format!("{it:02x}")).collect();
+    let mut params = params_valid_for(CA_DAYS, Vec::new())?;
+    let id: String = params.key_identifier(key).iter().take(4).map(|it| format!("{it:02x}")).collect();
     params.distinguished_name.push(DnType::CommonName, format!("steadfast CA {id}"));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     Ok(params)
 }
 
-fn params(holder: Subject<'_>, days: u32) -> anyhow::Result<CertificateParams> {
+fn certificate_params(holder: CertificateSubject<'_>, days: u32) -> anyhow::Result<CertificateParams> {
     use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
     let (name, reached_by, purposes) = match holder {
-        Subject::Node(names) => {
+        CertificateSubject::Node(names) => {
             // For clients on the node's own machine.
             let all = names.iter().chain(&["localhost", "127.0.0.1", "::1"]);
             let all: BTreeSet<_> = all.map(|&name| name.to_owned()).collect();
             (names[0], all.into_iter().collect(), vec![ServerAuth, ClientAuth])
         }
-        Subject::Client(name) => (name, Vec::new(), vec![ClientAuth]),
+        CertificateSubject::Client(name) => (name, Vec::new(), vec![ClientAuth]),
     };
-    let mut params = valid_for(days, reached_by)?;
+    let mut params = params_valid_for(days, reached_by)?;
     params.distinguished_name.push(DnType::CommonName, name);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = purposes;
@@ -227,7 +213,7 @@ fn params(holder: Subject<'_>, days: u32) -> anyhow::Result<CertificateParams> {
     Ok(params)
 }
 
-fn valid_for(days: u32, reached_by: Vec<String>) -> anyhow::Result<CertificateParams> {
+fn params_valid_for(days: u32, reached_by: Vec<String>) -> anyhow::Result<CertificateParams> {
     let now = i64::try_from(SystemClock.wall_ms() / 1_000)?;
     let now = OffsetDateTime::from_unix_timestamp(now)?;
     let mut params = CertificateParams::new(reached_by)?;
@@ -237,8 +223,7 @@ fn valid_for(days: u32, reached_by: Vec<String>) -> anyhow::Result<CertificatePa
     Ok(params)
 }
 
-/// Replaces a file atomically.
-fn write(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
+fn write_atomically(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
     let new = path.with_extension("new");
     let written = || {
         // A leftover file may have wider permissions.
@@ -251,24 +236,23 @@ fn write(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
     written().with_context(|| format!("{} cannot be written", path.display()))
 }
 
-/// Runs the command with these arguments in this directory.
 #[cfg(test)]
-pub(crate) fn for_test(dir: &Path, words: &[&str]) -> anyhow::Result<()> {
+pub(crate) fn run_for_test(dir: &Path, words: &[&str]) -> anyhow::Result<()> {
     use clap::{Args, FromArgMatches};
-    let command = Flags::augment_args(clap::Command::new("certs").no_binary_name(true));
-    let flags = Flags::from_arg_matches(&command.try_get_matches_from(words)?)?;
-    make(&Flags { dir: dir.to_owned(), ..flags }).map(drop)
+    let command = CertsFlags::augment_args(clap::Command::new("certs").no_binary_name(true));
+    let flags = CertsFlags::from_arg_matches(&command.try_get_matches_from(words)?)?;
+    create_certificates(&CertsFlags { dir: dir.to_owned(), ..flags }).map(drop)
 }
 
 /// Replaces a node's certificate by one that expired two days ago.
 #[cfg(test)]
-pub(crate) fn expired(dir: &Path, node: &str) -> anyhow::Result<()> {
-    let (ca, key) = (ca(dir, false)?, new_key()?);
-    let mut params = params(Subject::Node(&[node]), 1)?;
+pub(crate) fn write_expired_certificate(dir: &Path, node: &str) -> anyhow::Result<()> {
+    let (ca, key) = (load_or_create_ca(dir, false)?, generate_key()?);
+    let mut params = certificate_params(CertificateSubject::Node(&[node]), 1)?;
     params.not_before -= Duration::days(9);
     params.not_after = params.not_before + Duration::days(7);
     let text = params.signed_by(&key, &ca)?.pem() + &key.serialize_pem();
-    write(&dir.join(format!("{node}.pem")), &text, SECRET)
+    write_atomically(&dir.join(format!("{node}.pem")), &text, SECRET_MODE)
 }
 
 #[cfg(test)]
@@ -278,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_cannot_be_are_refused_before_anything_is_made() {
+    fn invalid_names_are_refused_before_any_file_is_created() {
         let root = tempfile::tempdir().expect("a directory");
         let dir = root.path().join("certs");
         for bad in [
@@ -292,7 +276,7 @@ mod tests {
             &["a", "a,b"],
             &["client-a", "--client", "a"],
         ] {
-            assert!(for_test(&dir, bad).is_err(), "{bad:?}");
+            assert!(run_for_test(&dir, bad).is_err(), "{bad:?}");
         }
         assert!(!dir.exists());
     }
@@ -301,13 +285,12 @@ mod tests {
     fn existing_ca_signs_later_certificates() {
         let root = tempfile::tempdir().expect("a directory");
         let read = |name: &str| fs::read_to_string(root.path().join(name)).expect("it is there");
-        for_test(root.path(), &["db1,10.0.0.1,::1"]).expect("a first node");
+        run_for_test(root.path(), &["db1,10.0.0.1,::1"]).expect("a first node");
         let before = (read("ca.pem"), read("ca.key"), read("db1.pem"));
-        for_test(root.path(), &["db2", "--client", "app"]).expect("more");
+        run_for_test(root.path(), &["db2", "--client", "app"]).expect("more");
         assert_eq!((read("ca.pem"), read("ca.key"), read("db1.pem")), before);
         for (name, expected) in [("ca.key", 0o600), ("client-app.pem", 0o600)] {
-            let mode =
-                fs::metadata(root.path().join(name)).expect("it is there").permissions().mode();
+            let mode = fs::metadata(root.path().join(name)).expect("it is there").permissions().mode();
             assert_eq!(mode & 0o777, expected, "{name}");
         }
     }

@@ -10,18 +10,16 @@ use anyhow::{Context, bail};
 use rustix::fs::Mode;
 use rustix::process::{geteuid, umask};
 
-/// What a node keeps in its data directory.
-const KEPT: [&str; 7] = ["lock", "reserve", "identity", "memory", "holdings", "log", "snapshots"];
+const NODE_FILES: [&str; 7] = ["lock", "reserve", "identity", "memory", "holdings", "log", "snapshots"];
 /// What a new file system has at its top.
 const LOST_AND_FOUND: &str = "lost+found";
-/// Permission bits of group and others.
-const OTHERS: u32 = 0o077;
+const GROUP_OTHER_BITS: u32 = 0o077;
 
 /// Creates the data directory but not its parent: a missing parent suggests an unmounted disk, and
 /// the node must not start empty.
-pub(crate) fn prepare(data: &Path) -> anyhow::Result<()> {
+pub(crate) fn prepare_data_dir(data: &Path) -> anyhow::Result<()> {
     // From here on, new files are private to this user.
-    umask(Mode::from_raw_mode(OTHERS));
+    umask(Mode::from_raw_mode(GROUP_OTHER_BITS));
     match fs::create_dir(data) {
         Ok(()) => tracing::info!(data = %data.display(), "created the data directory"),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
@@ -39,7 +37,7 @@ pub(crate) fn prepare(data: &Path) -> anyhow::Result<()> {
     if !data.is_dir() {
         bail!("{} is not a directory; choose another with --data", data.display());
     }
-    if let Err(error) = restrict(data) {
+    if let Err(error) = restrict_to_owner(data) {
         let data = data.display();
         tracing::warn!(
             %data,
@@ -50,27 +48,25 @@ pub(crate) fn prepare(data: &Path) -> anyhow::Result<()> {
 }
 
 /// Removes group and other permissions where possible: older releases and operators granted some.
-fn restrict(data: &Path) -> io::Result<()> {
+fn restrict_to_owner(data: &Path) -> io::Result<()> {
     let metadata = fs::metadata(data)?;
     // A directory owned by another user is open on purpose, as with a shared volume.
-    if is_open(&metadata) && metadata.uid() == geteuid().as_raw() {
-        if !is_for_a_node(data)? {
-            return Err(io::Error::other(
-                "the directory also holds other files, so it was left unchanged",
-            ));
+    if is_open_to_others(&metadata) && metadata.uid() == geteuid().as_raw() {
+        if !has_only_node_files(data)? {
+            return Err(io::Error::other("the directory also holds other files, so it was left unchanged"));
         }
         fs::set_permissions(data, Permissions::from_mode(0o700))?;
     }
-    KEPT.iter().try_for_each(|name| restrict_tree(&data.join(name)))
+    NODE_FILES.iter().try_for_each(|name| restrict_tree(&data.join(name)))
 }
 
 /// Whether the directory holds only a node's files: it might be `/tmp` or a home directory.
-fn is_for_a_node(data: &Path) -> io::Result<bool> {
+fn has_only_node_files(data: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(data)? {
         // A file that is being written has a suffix.
         let path = entry?.path().with_extension("");
         let name = path.file_name().unwrap_or_default();
-        if name != LOST_AND_FOUND && !KEPT.iter().any(|kept| name == *kept) {
+        if name != LOST_AND_FOUND && !NODE_FILES.iter().any(|kept| name == *kept) {
             return Ok(false);
         }
     }
@@ -86,7 +82,7 @@ fn restrict_tree(path: &Path) -> io::Result<()> {
     if metadata.is_symlink() {
         return Ok(());
     }
-    if is_open(&metadata) {
+    if is_open_to_others(&metadata) {
         let mode = metadata.mode() & 0o700;
         fs::set_permissions(path, Permissions::from_mode(mode))?;
     }
@@ -98,19 +94,19 @@ fn restrict_tree(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn is_open(metadata: &Metadata) -> bool {
-    metadata.mode() & OTHERS != 0
+fn is_open_to_others(metadata: &Metadata) -> bool {
+    metadata.mode() & GROUP_OTHER_BITS != 0
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn mode(path: &Path) -> u32 {
+    fn file_mode(path: &Path) -> u32 {
         fs::metadata(path).expect("it is there").mode() & 0o777
     }
 
-    fn open_to_all(path: &Path, mode: u32) {
+    fn set_mode(path: &Path, mode: u32) {
         fs::set_permissions(path, Permissions::from_mode(mode)).expect("it is ours");
     }
 
@@ -125,21 +121,21 @@ mod tests {
             if !path.is_dir() {
                 fs::write(&path, "x").expect("there is room");
             }
-            open_to_all(&path, before);
+            set_mode(&path, before);
         }
-        open_to_all(&data, 0o755);
-        restrict(&data).expect("it is ours");
-        let modes = ["", "identity", "log", "log/1.log"].map(|name| mode(&data.join(name)));
+        set_mode(&data, 0o755);
+        restrict_to_owner(&data).expect("it is ours");
+        let modes = ["", "identity", "log", "log/1.log"].map(|name| file_mode(&data.join(name)));
         assert_eq!(modes, [0o700, 0o600, 0o700, 0o600]);
     }
 
     #[test]
-    fn a_directory_that_others_use_too_is_left_alone() {
+    fn a_shared_directory_keeps_its_permissions() {
         let root = tempfile::tempdir().expect("a directory");
         fs::write(root.path().join("somebody's"), "x").expect("there is room");
-        open_to_all(root.path(), 0o777);
-        let error = restrict(root.path()).expect_err("it is said");
+        set_mode(root.path(), 0o777);
+        let error = restrict_to_owner(root.path()).expect_err("it is said");
         assert!(error.to_string().contains("left unchanged"), "{error}");
-        assert_eq!(mode(root.path()), 0o777);
+        assert_eq!(file_mode(root.path()), 0o777);
     }
 }

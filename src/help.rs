@@ -7,13 +7,7 @@ use crate::suggestions;
 
 /// clap lists all commands under one heading, so the help's template lists them instead.
 const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
-    (
-        "Data",
-        &[
-            "get", "put", "del", "incr", "mget", "list", "watch", "txn", "batch", "do", "export",
-            "import",
-        ],
-    ),
+    ("Data", &["get", "put", "del", "incr", "mget", "list", "watch", "txn", "batch", "do", "export", "import"]),
     ("Cluster", &["cluster", "node", "shard", "placement", "namespace", "cache", "keys"]),
     ("Access", &["user", "role", "token", "certs"]),
     ("Server", &["start", "dev"]),
@@ -21,11 +15,10 @@ const COMMAND_GROUPS: [(&str, &[&str]); 5] = [
 ];
 
 /// Changes only what the help shows, not what can be typed.
-pub(crate) fn lay_out(command: clap::Command) -> clap::Command {
-    let mut command =
-        command.mut_subcommand("do", |it| it.after_long_help(suggestions::all_operations()));
+pub(crate) fn apply_help_layout(command: clap::Command) -> clap::Command {
+    let mut command = command.mut_subcommand("do", |it| it.after_long_help(suggestions::do_help_footer()));
     command.build();
-    let template = template(&command);
+    let template = help_template(&command);
     command.help_template(template).mut_subcommands(|subcommand| {
         let runs_nodes = ["start", "dev"].contains(&subcommand.get_name());
         hide_global_options(subcommand).mut_args(|arg| {
@@ -38,7 +31,7 @@ pub(crate) fn lay_out(command: clap::Command) -> clap::Command {
     })
 }
 
-fn template(command: &clap::Command) -> StyledStr {
+fn help_template(command: &clap::Command) -> StyledStr {
     let (header, literal) = (command.get_styles().get_header(), command.get_styles().get_literal());
     let names = COMMAND_GROUPS.iter().flat_map(|(_, names)| *names);
     let width = names.map(|name| name.len()).max().unwrap_or_default();
@@ -57,12 +50,12 @@ fn template(command: &clap::Command) -> StyledStr {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command_line;
+    use crate::build_cli;
 
     #[test]
     fn every_command_is_in_exactly_one_group() {
         let mut grouped = COMMAND_GROUPS.map(|(_, names)| names).concat();
-        let command = command_line();
+        let command = build_cli();
         let visible = command.get_subcommands().filter(|it| !it.is_hide_set());
         let mut visible: Vec<_> = visible.map(clap::Command::get_name).collect();
         grouped.sort_unstable();
@@ -72,7 +65,7 @@ mod tests {
 
     #[test]
     fn only_the_top_level_help_lists_the_global_options() {
-        let mut command = command_line();
+        let mut command = build_cli();
         let help = command.render_long_help().to_string();
         assert!(help.contains("\nData:\n  get  ") && help.contains("--show-curl"), "{help}");
         let mut subcommands: Vec<_> = command.get_subcommands().cloned().collect();
@@ -80,10 +73,7 @@ mod tests {
             subcommands.extend(subcommand.get_subcommands().cloned());
             for help in [subcommand.render_help(), subcommand.render_long_help()] {
                 let help = help.to_string();
-                assert!(
-                    !help.contains("--show-curl") && help.contains("`steadfast --help`"),
-                    "{help}"
-                );
+                assert!(!help.contains("--show-curl") && help.contains("`steadfast --help`"), "{help}");
             }
         }
     }
@@ -91,10 +81,8 @@ mod tests {
     #[test]
     fn global_options_are_accepted_in_every_position() {
         for typed in ["-o json shard show 1", "shard -o json show 1", "shard show 1 -o json"] {
-            let matches =
-                command_line().try_get_matches_from(format!("steadfast {typed}").split(' '));
-            let output =
-                matches.expect(typed).get_raw("output").map(|mut it| it.any(|it| it == "json"));
+            let matches = build_cli().try_get_matches_from(format!("steadfast {typed}").split(' '));
+            let output = matches.expect(typed).get_raw("output").map(|mut it| it.any(|it| it == "json"));
             assert_eq!(output, Some(true), "{typed}");
         }
     }

@@ -3,40 +3,40 @@
 use steadfast_cli::api::bulk::Line;
 use steadfast_cli::api::command::Word;
 use steadfast_codec::types::LogTime;
-use steadfast_raft::node::api::{Collection, ItemPage, Kind};
+use steadfast_raft::node::api::{Collection, CollectionItemPage, ValueType};
 
 /// Makes the lines of one collection: a first one, then continuation lines.
 #[derive(Debug)]
-pub(crate) struct ItemLines {
+pub(crate) struct CollectionLineBuilder {
     /// The next line, without its items.
     next: Line,
 }
 
-impl ItemLines {
+impl CollectionLineBuilder {
     /// Starts with a key's line, which has no items yet.
-    pub(crate) fn new(line: Line, kind: Kind) -> Self {
+    pub(crate) fn new(line: Line, kind: ValueType) -> Self {
         Self { next: Line { kind: Some(kind.name().to_owned()), ..line } }
     }
 
     /// Returns the line of a page, unless that is empty: an import would reject it.
-    pub(crate) fn line(&mut self, page: ItemPage) -> Option<Line> {
-        let items: Vec<_> = page.words.iter().map(|word| Word::of(word)).collect();
+    pub(crate) fn line_for_page(&mut self, page: CollectionItemPage) -> Option<Line> {
+        let items: Vec<_> = page.elements.iter().map(|word| Word::of(word)).collect();
         if items.is_empty() {
             return None;
         }
         // The expiry is on the first line only.
         let more = Line { more: true, ttl_ms: None, expires_at_ms: None, ..self.next.clone() };
         let line = std::mem::replace(&mut self.next, more);
-        Some(Line { items: Some(items), fields_expire_at_ms: page.ends, ..line })
+        Some(Line { items: Some(items), fields_expire_at_ms: page.field_deadlines, ..line })
     }
 }
 
 /// Returns all lines of a collection, with its expired fields too.
-pub(crate) fn lines(line: Line, collection: &Collection) -> impl Iterator<Item = Line> {
-    let (mut lines, mut start) = (ItemLines::new(line, collection.kind()), Some(0));
+pub(crate) fn collection_lines(line: Line, collection: &Collection) -> impl Iterator<Item = Line> {
+    let (mut lines, mut start) = (CollectionLineBuilder::new(line, collection.kind()), Some(0));
     std::iter::from_fn(move || {
-        let page = ItemPage::of(collection, start?, LogTime(0));
+        let page = CollectionItemPage::from_collection(collection, start?, LogTime(0));
         start = page.next;
-        lines.line(page)
+        lines.line_for_page(page)
     })
 }

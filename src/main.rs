@@ -27,32 +27,28 @@ mod http;
 mod items;
 mod listener;
 mod memory;
+mod offline_export;
 #[cfg(test)]
 mod reference;
 mod resp;
 mod server;
-mod stopped;
 mod suggestions;
 mod telemetry;
 mod tls;
 mod tools;
 
-/// The one-line description.
 const ABOUT: &str = "A strongly consistent, replicated cache: every acknowledged write survives, and \
                      every read is linearizable";
 
-/// What `--version` prints after the name.
 const VERSION: &str = if cfg!(unoptimised) {
     concat!(env!("CARGO_PKG_VERSION"), " (unoptimised build)")
 } else {
     env!("CARGO_PKG_VERSION")
 };
 
-/// What an unoptimised build says before it serves or measures.
-const UNOPTIMISED: &str = "this is an unoptimised build, which takes over ten times the CPU; \
+const DEBUG_BUILD_WARNING: &str = "this is an unoptimised build, which takes over ten times the CPU; \
                            for real work or benchmarks, build with `cargo build --release`";
 
-/// Examples for `--help`.
 const EXAMPLES: &str = "\
 Examples:
   steadfast dev                          a local cluster for development
@@ -62,7 +58,6 @@ Examples:
   steadfast get greeting
   steadfast cluster status";
 
-/// What `completions --help` says first.
 const COMPLETIONS: &str = "\
 Prints a shell completion script.
 
@@ -83,33 +78,33 @@ Examples:
     after_long_help = exit::HELP,
     arg_required_else_help = true
 )]
-struct Args {
+struct MainCliArgs {
     /// Log more to standard error; -vv logs everything
     #[arg(short, long, global = true, display_order = 900, action = clap::ArgAction::Count)]
     verbose: u8,
     #[command(flatten)]
-    client: steadfast_cli::command::Globals,
+    client: steadfast_cli::command::GlobalOptions,
     #[command(subcommand)]
-    command: Command,
+    command: TopLevelCommand,
 }
 
 /// The commands.
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+enum TopLevelCommand {
     /// Run a node; the same command starts and restarts it
     #[command(long_about = config::HELP)]
-    Start(Box<config::Flags>),
+    Start(Box<config::ServerFlags>),
     /// Run a local cluster in the foreground
     #[command(long_about = dev::HELP)]
-    Dev(dev::Flags),
+    Dev(dev::DevFlags),
     /// Create a CA and certificates for nodes and clients
     #[command(long_about = certs::HELP)]
-    Certs(certs::Flags),
+    Certs(certs::CertsFlags),
     /// Hold a temporary directory for `dev`, until standard input closes
     #[command(hide = true)]
     DevScratch,
     #[command(flatten)]
-    Client(steadfast_cli::command::Command),
+    Client(steadfast_cli::command::CliCommand),
     /// Print a shell completion script
     #[command(long_about = COMPLETIONS)]
     Completions {
@@ -118,76 +113,73 @@ enum Command {
     },
 }
 
-fn command_line() -> clap::Command {
-    with_tools(tool::without_empty_variables(Args::command()))
+fn build_cli() -> clap::Command {
+    with_tool_subcommands(tool::ignore_empty_env_vars(MainCliArgs::command()))
 }
 
-fn with_tools(command: clap::Command) -> clap::Command {
-    help::lay_out(command.subcommands(tools::TOOLS.iter().map(tools::Tool::listed)))
+fn with_tool_subcommands(command: clap::Command) -> clap::Command {
+    help::apply_help_layout(command.subcommands(tools::TOOLS.iter().map(tools::ExternalTool::help_command)))
 }
 
 /// Returns what shells complete: clap_complete offers hidden commands, too.
-fn completed() -> clap::Command {
-    let whole = Args::command();
+fn cli_for_completion() -> clap::Command {
+    let whole = MainCliArgs::command();
     let shown = whole.get_subcommands().filter(|command| !command.is_hide_set()).cloned();
-    let tools = tools::TOOLS.iter().map(tools::Tool::described);
+    let tools = tools::TOOLS.iter().map(tools::ExternalTool::completion_command);
     let command = clap::Command::new("steadfast").version(env!("CARGO_PKG_VERSION"));
     let command = command.args(whole.get_arguments().cloned());
-    help::lay_out(command.subcommands(shown).subcommands(tools))
+    help::apply_help_layout(command.subcommands(shown).subcommands(tools))
 }
 
-/// Prints completions.
-fn complete(shell: clap_complete::Shell) -> anyhow::Result<()> {
+fn print_completions(shell: clap_complete::Shell) -> anyhow::Result<()> {
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut completed(), "steadfast", &mut script);
+    clap_complete::generate(shell, &mut cli_for_completion(), "steadfast", &mut script);
     tool::write_stdout(&script).context("the completions cannot be printed")
 }
 
 fn main() -> ExitCode {
     let typed: Vec<OsString> = std::env::args_os().collect();
-    if let Some((tool, words)) = tools::asked(&typed) {
+    if let Some((tool, words)) = tools::find_requested_tool(&typed) {
         telemetry::init(false, 0, words.iter().any(|word| word == "--no-color"));
-        config::unknown(std::env::vars_os(), false)
-            .iter()
-            .for_each(|what| tracing::warn!("{what}"));
+        config::unknown_variable_warnings(std::env::vars_os(), false).iter().for_each(|what| tracing::warn!("{what}"));
         if cfg!(unoptimised) && tool.name == "bench" {
-            tracing::warn!("{UNOPTIMISED}");
+            tracing::warn!("{DEBUG_BUILD_WARNING}");
         }
-        return tool.run(&words);
+        return tool.exec(&words);
     }
-    let matches = command_line().try_get_matches().unwrap_or_else(|error| {
+    let matches = build_cli().try_get_matches().unwrap_or_else(|error| {
         let typed: Vec<_> = typed.iter().map(|it| it.to_string_lossy().into_owned()).collect();
-        let words_alone = with_tools(Args::command().mut_args(|arg| arg.env(None::<&str>)));
-        suggestions::guided(tool::as_typed(error, words_alone), &typed).exit()
+        let words_alone = with_tool_subcommands(MainCliArgs::command().mut_args(|arg| arg.env(None::<&str>)));
+        suggestions::with_suggestion(tool::error_without_env_vars(error, words_alone), &typed).exit()
     });
-    let args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let node = matches!(args.command, Command::Start(_));
+    let args = MainCliArgs::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let node = matches!(args.command, TopLevelCommand::Start(_));
     let _last_words = telemetry::init(node, args.verbose, args.client.no_color);
-    config::unknown(std::env::vars_os(), node).iter().for_each(|what| tracing::warn!("{what}"));
-    if cfg!(unoptimised) && (node || matches!(args.command, Command::Dev(_))) {
-        tracing::warn!("{UNOPTIMISED}");
+    config::unknown_variable_warnings(std::env::vars_os(), node).iter().for_each(|what| tracing::warn!("{what}"));
+    if cfg!(unoptimised) && (node || matches!(args.command, TopLevelCommand::Dev(_))) {
+        tracing::warn!("{DEBUG_BUILD_WARNING}");
     }
     let ended = match args.command {
-        Command::Client(client::Command::Export(export)) if !export.data.is_empty() => {
-            return client::end(stopped::export(&export), &args.client);
+        TopLevelCommand::Client(client::CliCommand::Export(export)) if !export.data.is_empty() => {
+            return client::report_result(offline_export::export_offline(&export), &args.client);
         }
-        Command::Client(command) => return command.run(&args.client),
-        Command::Start(mut flags) => {
+        TopLevelCommand::Client(command) => return command.run(&args.client),
+        TopLevelCommand::Start(mut flags) => {
             flags.layer.token_file = args.client.token_file;
             server::run(*flags)
         }
-        Command::Dev(flags) => dev::run(&flags, &args.client),
-        Command::Certs(flags) => certs::run(&flags),
-        Command::DevScratch => dev::serve_scratch(),
-        Command::Completions { shell } => complete(shell),
+        TopLevelCommand::Dev(flags) => dev::run(&flags, &args.client),
+        TopLevelCommand::Certs(flags) => certs::run(&flags),
+        TopLevelCommand::DevScratch => dev::hold_scratch_dir(),
+        TopLevelCommand::Completions { shell } => print_completions(shell),
     };
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{error:#}");
             let usage = error.is::<config::ConfigError>()
-                || error.is::<dev::PlaceError>()
-                || error.is::<steadfast_raft::mutant::Refused>();
+                || error.is::<dev::DevDirectoryError>()
+                || error.is::<steadfast_raft::mutant::MutantSelectionError>();
             if usage { Exit::Usage.into() } else { Exit::Unexpected.into() }
         }
     }
@@ -201,14 +193,14 @@ mod tests {
 
     #[test]
     fn the_command_line_is_consistent() {
-        Args::command().debug_assert();
+        MainCliArgs::command().debug_assert();
     }
 
     #[test]
     fn shells_complete_commands_and_flags() {
         for shell in clap_complete::Shell::value_variants() {
             let mut script = Vec::new();
-            clap_complete::generate(*shell, &mut completed(), "steadfast", &mut script);
+            clap_complete::generate(*shell, &mut cli_for_completion(), "steadfast", &mut script);
             let script = String::from_utf8(script).expect("text");
             for word in ["transfer-leader", "max-staleness"] {
                 assert!(script.contains(word), "{word} for {shell}");
@@ -225,55 +217,50 @@ mod tests {
             (&["steadfast", "get", "k", "--consistancy", "stale"], "--consistency"),
             (&["steadfast", "get", "k", "--consistency", "stael"], "stale"),
         ] {
-            let error = command_line().try_get_matches_from(typed).expect_err("misspelt");
+            let error = build_cli().try_get_matches_from(typed).expect_err("misspelt");
             assert!(error.to_string().contains(meant), "{error}");
             assert_eq!(error.exit_code(), 2);
         }
     }
 
     /// Returns the examples in the help of a command and of those below it, each as it is typed.
-    fn examples(command: &clap::Command, found: &mut Vec<String>) {
+    fn collect_help_examples(command: &clap::Command, found: &mut Vec<String>) {
         let help = command.get_long_about().map(ToString::to_string).unwrap_or_default();
         let name = command.get_name();
         if !command.is_hide_set() && name != "help" {
-            assert!(
-                help.contains("\nExamples:\n  "),
-                "{name} --help begins with no examples: {help}"
-            );
+            assert!(help.contains("\nExamples:\n  "), "{name} --help begins with no examples: {help}");
         }
         let lines = help.replace("\\\n", " ");
-        let lines =
-            lines.lines().filter(|line| line.starts_with("  ") && line.contains("steadfast "));
+        let lines = lines.lines().filter(|line| line.starts_with("  ") && line.contains("steadfast "));
         found.extend(lines.map(|line| line[line.find("steadfast").unwrap_or(0)..].to_owned()));
         let below = command.get_subcommands().filter(|below| !below.is_hide_set());
         // Tools show their own.
         let is_own = |name: &str| name != "help" && tools::TOOLS.iter().all(|it| it.name != name);
-        below.filter(|below| is_own(below.get_name())).for_each(|it| examples(it, found));
+        below.filter(|below| is_own(below.get_name())).for_each(|it| collect_help_examples(it, found));
     }
 
     #[test]
     fn command_help_starts_with_examples_that_parse() {
         let mut found = Vec::new();
-        examples(&command_line(), &mut found);
+        collect_help_examples(&build_cli(), &mut found);
         assert!(40 < found.len(), "{found:?}");
         for example in found {
             // The rest is shell syntax or a comment.
             let ends = ["   ", " > ", " | ", " || ", " && ", ")", "  #"];
-            let end =
-                ends.iter().filter_map(|end| example.find(end)).min().unwrap_or(example.len());
+            let end = ends.iter().filter_map(|end| example.find(end)).min().unwrap_or(example.len());
             let words = example[..end].split_whitespace().map(|word| word.trim_matches('\''));
-            let typed = command_line().try_get_matches_from(words);
+            let typed = build_cli().try_get_matches_from(words);
             assert!(typed.is_ok(), "{example}: {}", typed.expect_err("it cannot be typed"));
         }
     }
 
     /// Returns the name and description of each command that has no subcommands.
-    fn rows(command: &clap::Command, path: &str) -> Vec<[String; 2]> {
+    fn command_table_rows(command: &clap::Command, path: &str) -> Vec<[String; 2]> {
         let shown = |below: &&clap::Command| !below.is_hide_set() && below.get_name() != "help";
         let below = command.get_subcommands().filter(shown).flat_map(|below| {
             let path = format!("{path} {}", below.get_name());
             if below.has_subcommands() {
-                return rows(below, &path);
+                return command_table_rows(below, &path);
             }
             let about = below.get_about().map(ToString::to_string).unwrap_or_default();
             vec![[format!("`{}`", path.trim_start()), about]]
@@ -283,13 +270,17 @@ mod tests {
 
     #[test]
     fn the_reference_lists_every_cli_command() {
-        let tools = tools::TOOLS.iter().map(tools::Tool::listed);
-        reference::check_table("cli.md", "Commands", rows(&Args::command().subcommands(tools), ""));
+        let tools = tools::TOOLS.iter().map(tools::ExternalTool::help_command);
+        reference::assert_doc_table_matches(
+            "cli.md",
+            "Commands",
+            command_table_rows(&MainCliArgs::command().subcommands(tools), ""),
+        );
     }
 
     #[test]
-    fn the_help_of_do_lists_the_operations() {
-        let mut command = command_line();
+    fn do_help_lists_the_data_commands() {
+        let mut command = build_cli();
         let help = command.find_subcommand_mut("do").expect("there is one").render_long_help();
         let help = help.to_string();
         assert!(help.contains("\n  EXPIRE key seconds [NX|XX|GT|LT]\n"), "{help}");
@@ -297,27 +288,24 @@ mod tests {
     }
 
     #[test]
-    fn the_help_of_start_is_about_starting() {
-        let mut command = command_line();
+    fn start_help_hides_client_options() {
+        let mut command = build_cli();
         let start = command.find_subcommand_mut("start").expect("there is one");
         let help = start.render_long_help().to_string();
         assert!(
-            help.contains("--memory-max")
-                && help.contains("--token-file")
-                && !help.contains("--endpoint"),
+            help.contains("--memory-max") && help.contains("--token-file") && !help.contains("--endpoint"),
             "{help}"
         );
-        let matches = command_line().get_matches_from(["steadfast", "start", "-v", "--data", "d"]);
-        let args = Args::from_arg_matches(&matches).expect("good flags");
-        assert!(matches!(args.command, Command::Start(_)) && args.verbose == 1);
+        let matches = build_cli().get_matches_from(["steadfast", "start", "-v", "--data", "d"]);
+        let args = MainCliArgs::from_arg_matches(&matches).expect("good flags");
+        assert!(matches!(args.command, TopLevelCommand::Start(_)) && args.verbose == 1);
     }
 
     /// The harness is a black box, so it has a list of its own.
     #[test]
-    fn every_mutant_that_there_is_is_hunted_and_no_other() {
-        let there =
-            steadfast_raft::mutant::Mutant::ALL.iter().map(|mutant| mutant.name()).collect();
-        assert_eq!(steadfast_jepsen::mutants::names(), there);
-        assert_eq!(steadfast_jepsen::mutants::ENV, steadfast_raft::mutant::ENV);
+    fn harness_and_server_list_the_same_mutants() {
+        let there = steadfast_raft::mutant::Mutant::ALL.iter().map(|mutant| mutant.name()).collect();
+        assert_eq!(steadfast_jepsen::mutants::mutant_names(), there);
+        assert_eq!(steadfast_jepsen::mutants::MUTANT_ENV_VAR, steadfast_raft::mutant::MUTANT_ENV_VAR);
     }
 }

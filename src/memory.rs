@@ -1,4 +1,4 @@
-//! How `memory_limit`, the memory of the whole process, is divided (decision 45).
+//! How `memory_limit`, the memory of the whole process, is divided (decision 34).
 //!
 //! ```text
 //!   | base | clients: a quarter | log | data | as much again: snapshots, the allocator |
@@ -11,109 +11,103 @@ use std::path::Path;
 use std::sync::Arc;
 
 use steadfast_codec::limits;
-use steadfast_raft::node::Settings;
-use steadfast_raft::service::pubsub::ChannelBudget;
+use steadfast_raft::node::NodeSettings;
+use steadfast_raft::service::pubsub::PubSubMemoryBudget;
 use tokio::sync::Semaphore;
 
 /// The program, the history for watches, and the buffers of snapshots.
 const BASE_BYTES: u64 = 96 << 20;
 /// Connections and their requests get 1/N of the limit.
-const CLIENTS_PART: u64 = 4;
-/// The cap on that share.
+const CLIENTS_DIVISOR: u64 = 4;
 const CLIENTS_BYTES_MAX: u64 = 1 << 30;
 /// Estimated memory per connection, without large requests.
 const CONNECTION_BYTES: u64 = 64 << 10;
 /// The part of the clients' memory for large requests of each protocol. They are copied on their way to the replicas.
-const REQUESTS_PART: u64 = 16;
+const REQUESTS_DIVISOR: u64 = 16;
 /// Maximum bytes of large Redis commands, without a limit.
 const COMMANDS_BYTES_MAX: u64 = 128 << 20;
 /// Maximum bytes of unsent Redis replies.
 const REPLIES_BYTES_MAX: u64 = 128 << 20;
 /// The largest request that is read whole.
 pub(crate) const REQUEST_BYTES_MAX: u64 = 8 << 20;
-/// Bytes that a permit of a [`Pool`] stands for.
+/// Bytes that a permit of a [`MemoryPool`] stands for.
 pub(crate) const PERMIT_BYTES: usize = 1 << 10;
 /// Subscriptions, and unread messages, get at most 1/N of the limit.
-const SUBSCRIPTIONS_PART: u64 = 16;
-const MESSAGES_PART: u64 = 8;
+const SUBSCRIPTIONS_DIVISOR: u64 = 16;
+const MESSAGES_DIVISOR: u64 = 8;
 /// Copies of the data to budget for: a replica holds two while it writes or installs a snapshot.
 const DATA_COPIES: u64 = 2;
 /// Data gets at least 1/N of the limit, even if that does not fit.
-const DATA_PART_MIN: u64 = 8;
+const DATA_MIN_DIVISOR: u64 = 8;
 
 /// What clients may take of a node's memory. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct Memory {
+pub(crate) struct ClientMemoryPools {
     pub(crate) limit_bytes: Option<u64>,
     /// For large bodies.
-    pub(crate) http: Pool,
+    pub(crate) http: MemoryPool,
     /// For large commands.
-    pub(crate) redis: Pool,
+    pub(crate) redis: MemoryPool,
     /// For large replies to them.
-    pub(crate) redis_replies: Pool,
+    pub(crate) redis_replies: MemoryPool,
     /// For open transactions, watched keys and blocked commands.
-    pub(crate) redis_parked: Pool,
+    pub(crate) redis_parked: MemoryPool,
     /// For the largest possible replies of writes in flight. `None`: there is no limit.
-    pub(crate) redis_in_flight: Option<Pool>,
+    pub(crate) redis_in_flight: Option<MemoryPool>,
 }
 
 /// Memory that requests wait for, before they are read.
 #[derive(Clone, Debug)]
-pub(crate) struct Pool {
+pub(crate) struct MemoryPool {
     pub(crate) bytes: usize,
     pub(crate) permits: Arc<Semaphore>,
 }
 
-impl Memory {
+impl ClientMemoryPools {
     pub(crate) fn new(limit_bytes: Option<u64>) -> Self {
-        let share = limit_bytes.map(|limit| clients_bytes(limit) / REQUESTS_PART);
-        let pool = |unlimited| Pool::new(share.unwrap_or(unlimited));
+        let share = limit_bytes.map(|limit| client_budget_bytes(limit) / REQUESTS_DIVISOR);
+        let pool = |unlimited| MemoryPool::new(share.unwrap_or(unlimited));
         let replies = share.map_or(REPLIES_BYTES_MAX, |share| REPLIES_BYTES_MAX.min(2 * share));
         Self {
             limit_bytes,
             // Slow uploads hold their part for seconds; slow Redis clients are cut off.
             http: pool(CLIENTS_BYTES_MAX),
             redis: pool(COMMANDS_BYTES_MAX),
-            redis_replies: Pool::new(replies),
+            redis_replies: MemoryPool::new(replies),
             redis_parked: pool(CLIENTS_BYTES_MAX),
             // Hardly any reply is as large as it might be, so this is not set aside.
             redis_in_flight: limit_bytes
-                .map(|limit| Pool::new(clients_bytes(limit.saturating_sub(BASE_BYTES)))),
+                .map(|limit| MemoryPool::new(client_budget_bytes(limit.saturating_sub(BASE_BYTES)))),
         }
     }
 
     /// Returns how many connections a port may have, as far as memory goes.
     pub(crate) fn connections_max(&self) -> u32 {
-        let count = self.limit_bytes.map(|limit| clients_bytes(limit) / 2 / CONNECTION_BYTES);
+        let count = self.limit_bytes.map(|limit| client_budget_bytes(limit) / 2 / CONNECTION_BYTES);
         count.and_then(|count| u32::try_from(count.max(1)).ok()).unwrap_or(u32::MAX)
     }
 
     /// Returns what subscribers may take.
-    pub(crate) fn channel_budget(&self) -> ChannelBudget {
-        let part = |part: u64| {
-            self.limit_bytes
-                .and_then(|limit| usize::try_from(limit / part).ok())
-                .unwrap_or(usize::MAX)
-        };
-        ChannelBudget {
-            subscriptions_bytes: part(SUBSCRIPTIONS_PART).min(limits::SUBSCRIPTIONS_BYTES_MAX),
+    pub(crate) fn channel_budget(&self) -> PubSubMemoryBudget {
+        let part =
+            |part: u64| self.limit_bytes.and_then(|limit| usize::try_from(limit / part).ok()).unwrap_or(usize::MAX);
+        PubSubMemoryBudget {
+            subscriptions_bytes: part(SUBSCRIPTIONS_DIVISOR).min(limits::SUBSCRIPTIONS_BYTES_MAX),
             // What waits for other nodes counts too, and must leave room for subscribers.
-            messages_bytes: part(MESSAGES_PART)
-                .clamp(2 * limits::RELAYED_BYTES_MAX, limits::MESSAGES_BYTES_MAX),
+            messages_bytes: part(MESSAGES_DIVISOR).clamp(2 * limits::RELAYED_BYTES_MAX, limits::MESSAGES_BYTES_MAX),
         }
     }
 
     /// Returns the bytes that large requests and replies hold now.
-    pub(crate) fn requests_bytes(&self) -> u64 {
+    pub(crate) fn requests_held_bytes(&self) -> u64 {
         let pools = [&self.http, &self.redis, &self.redis_replies, &self.redis_parked];
         pools.iter().map(|pool| pool.held_bytes() as u64).sum()
     }
 }
 
-impl Pool {
+impl MemoryPool {
     fn new(bytes: u64) -> Self {
-        let permits = usize::try_from(bytes.max(2 * REQUEST_BYTES_MAX)).expect("a GiB at most")
-            / PERMIT_BYTES;
+        let permits = usize::try_from(bytes.max(2 * REQUEST_BYTES_MAX)).expect("a GiB at most") / PERMIT_BYTES;
         Self { bytes: permits * PERMIT_BYTES, permits: Arc::new(Semaphore::new(permits)) }
     }
 
@@ -123,24 +117,21 @@ impl Pool {
     }
 }
 
-fn clients_bytes(limit_bytes: u64) -> u64 {
-    CLIENTS_BYTES_MAX.min(limit_bytes / CLIENTS_PART)
+fn client_budget_bytes(limit_bytes: u64) -> u64 {
+    CLIENTS_BYTES_MAX.min(limit_bytes / CLIENTS_DIVISOR)
 }
 
-/// Returns the memory left for data.
-fn room_bytes(limit_bytes: u64, log_bytes: u64) -> u64 {
-    limit_bytes.saturating_sub(BASE_BYTES + clients_bytes(limit_bytes)).saturating_sub(log_bytes)
-        / DATA_COPIES
+fn available_data_bytes(limit_bytes: u64, log_bytes: u64) -> u64 {
+    limit_bytes.saturating_sub(BASE_BYTES + client_budget_bytes(limit_bytes)).saturating_sub(log_bytes) / DATA_COPIES
 }
 
-/// Returns the default of `memory_max`.
-pub(crate) fn data_bytes(limit_bytes: u64, log_bytes: u64) -> u64 {
-    room_bytes(limit_bytes, log_bytes).max(limit_bytes / DATA_PART_MIN)
+pub(crate) fn default_memory_max(limit_bytes: u64, log_bytes: u64) -> u64 {
+    available_data_bytes(limit_bytes, log_bytes).max(limit_bytes / DATA_MIN_DIVISOR)
 }
 
 /// Explains why the settings cannot keep a node within a limit, if so.
-pub(crate) fn misfit(limit_bytes: u64, settings: &Settings) -> Option<String> {
-    let room_bytes = room_bytes(limit_bytes, settings.log_memory_bytes_max);
+pub(crate) fn explain_overcommit(limit_bytes: u64, settings: &NodeSettings) -> Option<String> {
+    let room_bytes = available_data_bytes(limit_bytes, settings.log_memory_bytes_max);
     let data_bytes = settings.memory_bytes_max.filter(|bytes| room_bytes < *bytes)?;
     let [limit, room, data] = [limit_bytes, room_bytes, data_bytes].map(|bytes| bytes >> 20);
     Some(format!(
@@ -150,23 +141,21 @@ pub(crate) fn misfit(limit_bytes: u64, settings: &Settings) -> Option<String> {
 }
 
 /// Limits from here on mean unlimited: cgroup v1 has no other way to say so.
-const NONE_FROM_BYTES: u64 = 1 << 60;
+const UNLIMITED_FROM_BYTES: u64 = 1 << 60;
 
 /// Returns the lowest cgroup memory limit, if any.
 pub(crate) fn cgroup_limit_bytes() -> Option<u64> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
-    lowest_limit(&groups, Path::new("/sys/fs/cgroup"))
+    lowest_cgroup_limit(&groups, Path::new("/sys/fs/cgroup"))
 }
 
 /// `groups` has a line for each hierarchy, `ID:CONTROLLERS:GROUP`, without controllers for version 2.
-fn lowest_limit(groups: &str, root: &Path) -> Option<u64> {
+fn lowest_cgroup_limit(groups: &str, root: &Path) -> Option<u64> {
     let limits = groups.lines().filter_map(|line| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
         let (hierarchy, file) = match controllers {
             "" => (root.to_owned(), "memory.max"),
-            _ if controllers.split(',').any(|it| it == "memory") => {
-                (root.join("memory"), "memory.limit_in_bytes")
-            }
+            _ if controllers.split(',').any(|it| it == "memory") => (root.join("memory"), "memory.limit_in_bytes"),
             _ => return None,
         };
         // Ancestor groups apply too. If the host's path does not exist in the container, the root
@@ -174,7 +163,7 @@ fn lowest_limit(groups: &str, root: &Path) -> Option<u64> {
         let all = Path::new(group.trim_start_matches('/')).ancestors();
         let limits = all.filter_map(|group| {
             let limit = fs::read_to_string(hierarchy.join(group).join(file)).ok()?;
-            limit.trim().parse().ok().filter(|bytes| *bytes < NONE_FROM_BYTES)
+            limit.trim().parse().ok().filter(|bytes| *bytes < UNLIMITED_FROM_BYTES)
         });
         limits.min()
     });
@@ -186,22 +175,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_that_cannot_fit_are_named() {
+    fn settings_exceeding_the_memory_limit_are_reported() {
         let (limit, log) = (1 << 30, 128 << 20);
-        let with = |data| Settings {
-            memory_bytes_max: Some(data),
-            log_memory_bytes_max: log,
-            ..Settings::default()
-        };
-        assert_eq!(misfit(limit, &with(data_bytes(limit, log))), None);
-        let warning = misfit(limit, &with(900 << 20)).expect("too much");
+        let with =
+            |data| NodeSettings { memory_bytes_max: Some(data), log_memory_bytes_max: log, ..NodeSettings::default() };
+        assert_eq!(explain_overcommit(limit, &with(default_memory_max(limit, log))), None);
+        let warning = explain_overcommit(limit, &with(900 << 20)).expect("too much");
         assert!(warning.contains("1024MiB has room for 272MiB of data, but memory_max is 900MiB"));
     }
 
     #[test]
-    fn clients_get_a_part_of_the_limit() {
+    fn clients_get_a_fraction_of_the_memory_limit() {
         let parts = |limit| {
-            let memory = Memory::new(limit);
+            let memory = ClientMemoryPools::new(limit);
             (memory.connections_max(), memory.http.bytes >> 20, memory.redis.bytes >> 20)
         };
         assert_eq!(parts(None), (u32::MAX, 1_024, 128));
@@ -210,14 +196,14 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_limit_of_either_version_counts() {
+    fn the_lowest_cgroup_v1_or_v2_limit_applies() {
         let root = tempfile::tempdir().expect("a temporary directory");
         let limit = |path: &str, text: &str| {
             let path = root.path().join(path);
             fs::create_dir_all(path.parent().expect("it has one")).expect("a directory");
             fs::write(path, text).expect("a file");
         };
-        let found = |groups: &str| lowest_limit(groups, root.path());
+        let found = |groups: &str| lowest_cgroup_limit(groups, root.path());
         assert_eq!(found("0::/\n"), None);
         limit("memory.max", "max\n");
         limit("a.slice/memory.max", "2000\n");

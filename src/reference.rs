@@ -1,6 +1,6 @@
 //! Keeps the tables of `docs/reference/` equal to the declarations that they list.
 //!
-//! A test beside each declaration renders its rows and calls [`check_table`]. The text around a table is written by hand.
+//! A test beside each declaration renders its rows and calls [`assert_doc_table_matches`]. The text around a table is written by hand.
 
 use std::fs;
 use std::sync::{Mutex, PoisonError};
@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 /// Asserts that the first table under `heading` has exactly these rows below its header. With `STEADFAST_TEST_WRITE`
 /// set, it writes them instead.
 #[track_caller]
-pub(crate) fn check_table<const COLUMNS: usize>(
+pub(crate) fn assert_doc_table_matches<const COLUMNS: usize>(
     page: &str,
     heading: &str,
     rows: impl IntoIterator<Item = [String; COLUMNS]>,

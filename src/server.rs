@@ -11,25 +11,25 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sd_notify::NotifyState;
 use steadfast_cli::launch::die_with_parent;
 use steadfast_raft::mutant::{self, Mutant};
-use steadfast_raft::node::{NodeConfig, Seams};
+use steadfast_raft::node::{NodeConfig, NodeIo};
 use steadfast_raft::service::Node;
-use steadfast_raft::snapshot::SledSnapshots;
+use steadfast_raft::snapshot::SledSnapshotStore;
 use steadfast_raft::sys::clock::SystemClock;
 use steadfast_raft::sys::disk::RealDisk;
-use steadfast_raft::sys::net::{Address, TcpNet};
-use steadfast_raft::sys::runtime::{Threads, spawn, with_seed};
-use steadfast_raft::transport::exchange::Ports;
+use steadfast_raft::sys::net::{PeerAddress, TcpNetwork};
+use steadfast_raft::sys::runtime::{RuntimeThreads, spawn, with_seed};
+use steadfast_raft::transport::exchange::ClientPorts;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{self, SignalKind, signal};
 use tokio::time::Instant;
 
-use crate::access::Gate;
-use crate::access::audit::Audit;
-use crate::config::{Config, Flags};
-use crate::http::{App, FILES_WANTED};
+use crate::access::Authenticator;
+use crate::access::audit::AuditLog;
+use crate::config::{ServerFlags, ValidatedConfig};
+use crate::http::{FILES_WANTED, HttpApp};
 use crate::listener::{CONNECTIONS_MAX, ClientListener};
-use crate::memory::{self, Memory};
-use crate::tls::Tls;
+use crate::memory::{self, ClientMemoryPools};
+use crate::tls::TlsContext;
 use crate::tls::peers::TlsNet;
 use crate::{directory, resp};
 
@@ -42,45 +42,43 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The extra wait for blocking tasks, first on the other threads and then on the main one.
 const BLOCKING_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Runs a node until it is told to stop, or must.
-pub(crate) fn run(flags: Flags) -> anyhow::Result<()> {
+/// Runs a node until a stop signal or failure.
+pub(crate) fn run(flags: ServerFlags) -> anyhow::Result<()> {
     if let Some(parent) = flags.parent {
         die_with_parent(parent)?;
     }
-    become_a_mutant()?;
+    activate_mutant()?;
     let container_bytes = memory::cgroup_limit_bytes();
-    let config = Config::load(flags, std::env::vars_os(), container_bytes)?;
+    let config = ValidatedConfig::load(flags, std::env::vars_os(), container_bytes)?;
     if let Some(limit_bytes) = config.memory_limit_bytes {
         let data_bytes_max = config.settings.memory_bytes_max;
         tracing::info!(limit_bytes, data_bytes_max, "memory limit in effect");
-        if let Some(warning) = memory::misfit(limit_bytes, &config.settings) {
+        if let Some(warning) = memory::explain_overcommit(limit_bytes, &config.settings) {
             tracing::warn!("{warning}");
         }
     }
-    let tls = config.tls.clone().map(Tls::load).transpose()?;
+    let tls = config.tls.clone().map(TlsContext::load).transpose()?;
     let files = raise_file_limit();
-    directory::prepare(&config.data)?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("cannot start the async runtime")?;
+    directory::prepare_data_dir(&config.data)?;
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the async runtime")?;
     let seed = getrandom::u64().context("cannot get random bytes from the OS")?;
-    let (threads, others) = Threads::start(runtime.handle(), config.threads, BLOCKING_TIMEOUT)
+    let (threads, others) = RuntimeThreads::start(runtime.handle(), config.threads, BLOCKING_TIMEOUT)
         .with_context(|| format!("cannot start {} threads; lower --threads", config.threads))?;
-    let ended = runtime.block_on(with_seed(seed, serve(config, tls, files, threads)));
+    let ended = runtime.block_on(with_seed(seed, serve_node(config, tls, files, threads)));
     drop(others);
     runtime.shutdown_timeout(BLOCKING_TIMEOUT);
     ended
 }
 
 /// Activates the mutant that the environment names, in builds with that feature.
-fn become_a_mutant() -> Result<(), mutant::Refused> {
-    let Some(mutant) = Mutant::chosen()? else { return Ok(()) };
+fn activate_mutant() -> Result<(), mutant::MutantSelectionError> {
+    let Some(mutant) = Mutant::from_env()? else { return Ok(()) };
     tracing::warn!(
         mutant = mutant.name(),
         "THIS NODE IS BROKEN ON PURPOSE and returns wrong data: {}; unset {} for a correct node",
-        mutant.lie(),
-        mutant::ENV
+        mutant.description(),
+        mutant::MUTANT_ENV_VAR
     );
     Ok(())
 }
@@ -100,8 +98,8 @@ fn raise_file_limit() -> Option<u64> {
 }
 
 /// Returns the descriptors for HTTP and the node itself, and for each Redis port: those share half of them.
-fn share_files(files: u64, redis_ports: u64) -> (u64, u64) {
-    let wanted = files_wanted(redis_ports);
+fn split_file_limit(files: u64, redis_ports: u64) -> (u64, u64) {
+    let wanted = recommended_file_limit(redis_ports);
     if files < wanted {
         tracing::warn!(
             "the open file limit of {files} lowers the limit on client connections; raise it to \
@@ -112,38 +110,37 @@ fn share_files(files: u64, redis_ports: u64) -> (u64, u64) {
 }
 
 /// Returns the lowest file limit that lets every port serve its most connections.
-fn files_wanted(redis_ports: u64) -> u64 {
+fn recommended_file_limit(redis_ports: u64) -> u64 {
     let (http, redis) = (FILES_WANTED, redis_ports * u64::from(CONNECTIONS_MAX));
     if redis_ports == 0 { http } else { 2 * http.max(redis) }
 }
 
-/// Opens the node and serves it.
-async fn serve(
-    config: Config,
-    tls: Option<Tls>,
+async fn serve_node(
+    config: ValidatedConfig,
+    tls: Option<TlsContext>,
     files: Option<u64>,
-    threads: Threads,
+    threads: RuntimeThreads,
 ) -> anyhow::Result<()> {
-    let mut stop = Stop::new()?;
+    let mut stop = StopSignals::new()?;
     ignore_sighup()?;
-    let gate = Arc::new(Gate::new(open_audit_log(&config)?));
-    let (http, memory) = (config.http, Memory::new(config.memory_limit_bytes));
-    let http_socket = TcpListener::bind(http).await.with_context(|| {
-        format!("cannot listen for clients at {http}; choose another address with --http")
-    })?;
+    let gate = Arc::new(Authenticator::new(open_audit_log(&config)?));
+    let (http, memory) = (config.http, ClientMemoryPools::new(config.memory_limit_bytes));
+    let http_socket = TcpListener::bind(http)
+        .await
+        .with_context(|| format!("cannot listen for clients at {http}; choose another address with --http"))?;
     let redis = listen_for_redis(config.redis, "--redis").await?;
     let redis_cluster = listen_for_redis(config.redis_cluster, "--redis-cluster").await?;
     let (data, thread_count) = (config.data.clone(), config.threads);
-    let next = what_next(&config);
+    let next = bootstrap_hint(&config);
     let starting = async {
         let (place, tls) = (data.clone(), tls.clone());
-        let seams = tokio::task::spawn_blocking(move || seams(&place, tls, threads)).await??;
+        let seams = tokio::task::spawn_blocking(move || production_io(&place, tls, threads)).await??;
         let node = Node::start(node_config(config), seams).await;
         node.with_context(|| format!("the node on {} did not start", data.display()))
     };
     let node = tokio::select! {
         node = starting => node?,
-        name = stop.next() => {
+        name = stop.recv() => {
             // Startup is safe to interrupt at any point.
             tracing::info!("{name} during startup: stopped");
             return Ok(());
@@ -151,42 +148,41 @@ async fn serve(
     };
     node.set_channel_budget(memory.channel_budget());
     let redis_cluster_port = redis_cluster.as_ref().map(|(_, address)| address.port());
-    node.announce_ports(Ports { http: http.port(), redis_cluster: redis_cluster_port });
+    node.announce_ports(ClientPorts { http: http.port(), redis_cluster: redis_cluster_port });
     let redis_ports = u64::from(redis.is_some()) + u64::from(redis_cluster.is_some());
-    let (files, redis_files) = files.map(|files| share_files(files, redis_ports)).unzip();
-    tls.iter().for_each(Tls::keep_fresh);
-    let app = App::new(node.clone(), Arc::clone(&gate), tls.clone(), files, memory.clone());
-    let mut listeners =
-        vec![ClientListener::start(http_socket, app, tls.clone(), node.threads().clone())];
-    let cluster = redis_cluster_port.map(|port| resp::Cluster::new(http.port(), port));
+    let (files, redis_files) = files.map(|files| split_file_limit(files, redis_ports)).unzip();
+    tls.iter().for_each(TlsContext::spawn_reloader);
+    let app = HttpApp::new(node.clone(), Arc::clone(&gate), tls.clone(), files, memory.clone());
+    let mut listeners = vec![ClientListener::start(http_socket, app, tls.clone(), node.threads().clone())];
+    let cluster = redis_cluster_port.map(|port| resp::ClusterPortOffset::new(http.port(), port));
     for (bound, cluster) in [(redis, None), (redis_cluster, cluster)] {
         let Some((socket, address)) = bound else { continue };
         let number = socket.local_addr().unwrap_or(address).port();
-        let settings = resp::PortSettings { cluster, files: redis_files, memory: &memory };
-        let port = resp::Port::new(&node, Arc::clone(&gate), number, settings);
+        let settings = resp::RedisPortSettings { cluster, files: redis_files, memory: &memory };
+        let port = resp::RedisPortState::new(&node, Arc::clone(&gate), number, settings);
         listeners.push(ClientListener::start(socket, port, tls.clone(), node.threads().clone()));
     }
     tracing::info!(%http, data = %data.display(), threads = thread_count, "serving");
-    if node.cluster().is_none() {
+    if node.cluster_id().is_none() {
         tracing::info!("{next}");
     }
     notify_systemd(&NotifyState::Ready);
     tokio::select! {
-        why = node.failed() => return ended(&node, &why),
-        why = any_failed(&mut listeners) => bail!(why),
-        name = stop.next() => tracing::info!("{name}: stopping"),
+        why = node.wait_for_failure() => return report_exit_reason(&node, &why),
+        why = wait_for_any_failure(&mut listeners) => bail!(why),
+        name = stop.recv() => tracing::info!("{name}: stopping"),
     }
     notify_systemd(&NotifyState::Stopping);
     tokio::select! {
         () = shutdown(listeners, &node) => Ok(()),
-        name = stop.next() => bail!("{name} again: stopped at once, without \
+        name = stop.recv() => bail!("{name} again: stopped at once, without \
              transferring leadership"),
     }
 }
 
 /// Reports why a node has stopped by itself. A removal is a success, so that service managers do
 /// not restart the node.
-fn ended(node: &Node, why: &str) -> anyhow::Result<()> {
+fn report_exit_reason(node: &Node, why: &str) -> anyhow::Result<()> {
     if !node.is_removed() {
         bail!("this node has stopped after a fatal error: {why}");
     }
@@ -194,9 +190,9 @@ fn ended(node: &Node, why: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn open_audit_log(config: &Config) -> anyhow::Result<Audit> {
-    let Some(path) = &config.audit_log else { return Ok(Audit::default()) };
-    Audit::to_file(path.clone()).with_context(|| {
+fn open_audit_log(config: &ValidatedConfig) -> anyhow::Result<AuditLog> {
+    let Some(path) = &config.audit_log else { return Ok(AuditLog::default()) };
+    AuditLog::to_file(path.clone()).with_context(|| {
         format!(
             "the audit log {} cannot be written, so the node did not start; create its \
              directory, or choose another --audit-log",
@@ -205,26 +201,24 @@ fn open_audit_log(config: &Config) -> anyhow::Result<Audit> {
     })
 }
 
-/// Listens for Redis clients, if configured.
 async fn listen_for_redis(
     address: Option<SocketAddr>,
     flag: &str,
 ) -> anyhow::Result<Option<(TcpListener, SocketAddr)>> {
     let Some(address) = address else { return Ok(None) };
-    let listener = TcpListener::bind(address).await.with_context(|| {
-        format!("cannot listen for Redis clients at {address}; choose another address with {flag}")
-    })?;
+    let listener = TcpListener::bind(address)
+        .await
+        .with_context(|| format!("cannot listen for Redis clients at {address}; choose another address with {flag}"))?;
     Ok(Some((listener, address)))
 }
 
 /// Waits until one of these listeners fails, and says why.
-async fn any_failed(listeners: &mut [ClientListener]) -> String {
-    select_all(listeners.iter_mut().map(|listener| Box::pin(listener.failed()))).await.0
+async fn wait_for_any_failure(listeners: &mut [ClientListener]) -> String {
+    select_all(listeners.iter_mut().map(|listener| Box::pin(listener.wait_for_failure()))).await.0
 }
 
-/// Says what to do with a node that belongs to no cluster.
-fn what_next(config: &Config) -> String {
-    let Config { peer_advertise: peer, http_advertise: http, .. } = config;
+fn bootstrap_hint(config: &ValidatedConfig) -> String {
+    let ValidatedConfig { peer_advertise: peer, http_advertise: http, .. } = config;
     let scheme = config.scheme();
     format!(
         "this node belongs to no cluster yet; once all nodes are running, bootstrap one: steadfast \
@@ -240,7 +234,7 @@ async fn shutdown(listeners: Vec<ClientListener>, node: &Node) {
     let started = Instant::now();
     let (idle_until, drained) = (started + IDLE_TIMEOUT, started + DRAIN_TIMEOUT);
     let closed = join_all(listeners.into_iter().map(|it| it.shutdown(idle_until, drained)));
-    tokio::join!(closed, node.hand_over(drained));
+    tokio::join!(closed, node.hand_over_leadership(drained));
     node.shutdown(started + STOP_TIMEOUT).await;
     tracing::info!("stopped");
 }
@@ -253,11 +247,11 @@ fn notify_systemd(state: &NotifyState<'_>) {
     }
 }
 
-fn node_config(config: Config) -> NodeConfig {
+fn node_config(config: ValidatedConfig) -> NodeConfig {
     let scheme = config.scheme();
     NodeConfig {
         data: config.data,
-        peer_listen: Address(config.peer.to_string()),
+        peer_listen: PeerAddress(config.peer.to_string()),
         peer_advertise: config.peer_advertise,
         seeds: config.seeds,
         zone: config.zone,
@@ -268,20 +262,20 @@ fn node_config(config: Config) -> NodeConfig {
 }
 
 /// The real clock, disk and network.
-fn seams(data: &Path, tls: Option<Tls>, threads: Threads) -> anyhow::Result<Seams> {
-    let snapshots = SledSnapshots::open(&data.join("snapshots")).with_context(|| {
+fn production_io(data: &Path, tls: Option<TlsContext>, threads: RuntimeThreads) -> anyhow::Result<NodeIo> {
+    let snapshots = SledSnapshotStore::open(&data.join("snapshots")).with_context(|| {
         format!(
             "the data directory {} cannot be used for snapshots; no data was changed; check its \
              permissions, or choose another with --data",
             data.display()
         )
     })?;
-    Ok(Seams {
+    Ok(NodeIo {
         clock: Arc::new(SystemClock),
         disk: Arc::new(RealDisk),
         net: match tls {
             Some(tls) => Arc::new(TlsNet(tls)),
-            None => Arc::new(TcpNet),
+            None => Arc::new(TcpNetwork),
         },
         snapshots: Arc::new(snapshots),
         threads,
@@ -299,23 +293,18 @@ fn ignore_sighup() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The signals that ask a process to stop.
-struct Stop {
+struct StopSignals {
     terminate: unix::Signal,
     interrupt: unix::Signal,
 }
 
-impl Stop {
+impl StopSignals {
     fn new() -> anyhow::Result<Self> {
         let listen = |kind| signal(kind).context("cannot install signal handlers");
-        Ok(Self {
-            terminate: listen(SignalKind::terminate())?,
-            interrupt: listen(SignalKind::interrupt())?,
-        })
+        Ok(Self { terminate: listen(SignalKind::terminate())?, interrupt: listen(SignalKind::interrupt())? })
     }
 
-    /// Waits for the next one.
-    async fn next(&mut self) -> &'static str {
+    async fn recv(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
@@ -329,8 +318,8 @@ mod tests {
 
     #[test]
     fn the_advised_file_limit_is_the_least_that_serves_all_connections() {
-        assert_eq!([0, 1, 2].map(files_wanted), [10_576, 21_152, 40_000]);
-        let shares = [0, 1, 2].map(|ports| share_files(files_wanted(ports), ports));
+        assert_eq!([0, 1, 2].map(recommended_file_limit), [10_576, 21_152, 40_000]);
+        let shares = [0, 1, 2].map(|ports| split_file_limit(recommended_file_limit(ports), ports));
         assert_eq!(shares, [(10_576, 0), (10_576, 10_576), (20_000, 10_000)]);
     }
 }

@@ -4,9 +4,9 @@
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use steadfast_cli::command::tool;
-use steadfast_state::commands::{Keys, OPERATIONS, Operation};
+use steadfast_state::commands::{CommandSpec, KeySpec, OPERATIONS};
 
-use crate::command_line;
+use crate::build_cli;
 
 /// Common wrong commands and their equivalents here. Two-word entries come first.
 const COMMANDS: &[(&[&str], &str)] = &[
@@ -42,36 +42,35 @@ const COMMANDS: &[(&[&str], &str)] = &[
     (&["demo", "up", "agent"], "dev"),
 ];
 
-/// What only Redis clients can do.
-const OF_REDIS: [&str; 5] = ["flushall", "flushdb", "psubscribe", "publish", "subscribe"];
+const REDIS_ONLY_COMMANDS: [&str; 5] = ["flushall", "flushdb", "psubscribe", "publish", "subscribe"];
 
-/// Commands that have others below them.
-const GROUPS: [&str; 4] = ["cluster", "node", "placement", "shard"];
+/// Commands that have subcommands.
+const COMMAND_GROUPS: [&str; 4] = ["cluster", "node", "placement", "shard"];
 
 /// Replaces clap's suggestion with the likely intended command. `typed`: all arguments.
-pub(crate) fn guided(mut error: clap::Error, typed: &[String]) -> clap::Error {
+pub(crate) fn with_suggestion(mut error: clap::Error, typed: &[String]) -> clap::Error {
     hide_hidden_commands(&mut error);
     let meant = if error.kind() == ErrorKind::InvalidSubcommand {
-        meant_command(&error, typed)
+        guess_command(&error, typed)
     } else {
-        tool::guess_flag(&error)
+        tool::guess_intended_flag(&error)
     };
     if let Some(meant) = meant {
-        tool::correct(&mut error, &meant);
+        tool::replace_suggestion(&mut error, &meant);
     }
     error
 }
 
-fn meant_command(error: &clap::Error, typed: &[String]) -> Option<String> {
+fn guess_command(error: &clap::Error, typed: &[String]) -> Option<String> {
     let Some(ContextValue::String(first)) = error.get(ContextKind::InvalidSubcommand) else {
         return None;
     };
     // Redis' commands are often written in capitals.
     let word = first.to_lowercase();
-    if *first != word && command_line().find_subcommand(&word).is_some() {
+    if *first != word && build_cli().find_subcommand(&word).is_some() {
         return Some(format!("steadfast {word}"));
     }
-    if OF_REDIS.contains(&word.as_str()) {
+    if REDIS_ONLY_COMMANDS.contains(&word.as_str()) {
         return Some(format!("redis-cli -p 7501 {}", word.to_uppercase()));
     }
     let second = typed.iter().skip_while(|it| *it != first).nth(1);
@@ -79,35 +78,32 @@ fn meant_command(error: &clap::Error, typed: &[String]) -> Option<String> {
     let find = |guess: &str| COMMANDS.iter().find(|(guesses, _)| guesses.contains(&guess));
     let found = find(&both).or_else(|| find(&word)).map(|(_, meant)| (*meant).to_owned());
     let meant = found.or_else(|| {
-        let operation = operations().find(|it| it.name.eq_ignore_ascii_case(&word))?;
-        Some(format!("do {} {}", operation.name, operation.words))
+        let operation = key_commands().find(|it| it.name.eq_ignore_ascii_case(&word))?;
+        Some(format!("do {} {}", operation.name, operation.synopsis))
     })?;
     // Under `shard`, key commands are not suggested.
     let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
-    let group = GROUPS.iter().find(|group| usage.contains(&format!("steadfast {group}")));
+    let group = COMMAND_GROUPS.iter().find(|group| usage.contains(&format!("steadfast {group}")));
     let fits = group.is_none_or(|group| meant.starts_with(group));
     fits.then(|| format!("steadfast {}", meant.trim_end()))
 }
 
 /// The operations that `steadfast do` takes: those on keys.
-fn operations() -> impl Iterator<Item = &'static Operation> {
-    OPERATIONS.iter().copied().filter(|it| it.keys != Keys::NONE)
+fn key_commands() -> impl Iterator<Item = &'static CommandSpec> {
+    OPERATIONS.iter().copied().filter(|it| it.keys != KeySpec::NONE)
 }
 
-/// Returns the footer of `do --help`.
-pub(crate) fn all_operations() -> String {
-    let mut lines: Vec<_> = operations()
-        .map(|it| format!("  {} {}", it.name, it.words).trim_end().to_owned())
-        .collect();
+pub(crate) fn do_help_footer() -> String {
+    let mut lines: Vec<_> =
+        key_commands().map(|it| format!("  {} {}", it.name, it.synopsis).trim_end().to_owned()).collect();
     lines.sort_unstable();
     format!("Operations:\n{}", lines.join("\n"))
 }
 
 /// Removes hidden commands from the error's suggestions.
 fn hide_hidden_commands(error: &mut clap::Error) {
-    let commands = command_line();
-    let is_hidden =
-        |name: &String| commands.find_subcommand(name).is_some_and(clap::Command::is_hide_set);
+    let commands = build_cli();
+    let is_hidden = |name: &String| commands.find_subcommand(name).is_some_and(clap::Command::is_hide_set);
     for place in [ContextKind::SuggestedSubcommand, ContextKind::ValidSubcommand] {
         let Some(ContextValue::Strings(offered)) = error.get(place) else { continue };
         let shown: Vec<_> = offered.iter().filter(|name| !is_hidden(name)).cloned().collect();
@@ -122,55 +118,54 @@ fn hide_hidden_commands(error: &mut clap::Error) {
 mod tests {
     use super::*;
 
-    fn suggestion(typed: &str) -> String {
+    fn error_text_for(typed: &str) -> String {
         let words: Vec<_> = typed.split(' ').map(str::to_owned).collect();
-        let error = command_line().try_get_matches_from(&words).expect_err("a guess");
-        let error = guided(error, &words);
+        let error = build_cli().try_get_matches_from(&words).expect_err("a guess");
+        let error = with_suggestion(error, &words);
         assert_eq!(error.exit_code(), 2);
         error.to_string()
     }
 
     #[track_caller]
-    fn check(typed: &str, tip: &str) {
-        let text = suggestion(typed);
-        let tips: Vec<_> =
-            text.lines().filter_map(|line| line.trim().strip_prefix("tip: ")).collect();
+    fn assert_suggests(typed: &str, tip: &str) {
+        let text = error_text_for(typed);
+        let tips: Vec<_> = text.lines().filter_map(|line| line.trim().strip_prefix("tip: ")).collect();
         assert_eq!(tips, [format!("use `{tip}`")], "{text}");
     }
 
     #[test]
-    fn foreign_commands_get_their_equivalents() {
-        check("steadfast set k v", "steadfast put KEY VALUE");
-        check("steadfast GET k", "steadfast get");
-        check("steadfast SETEX k 9 v", "steadfast put KEY VALUE --ttl 60s");
-        check("steadfast ttl k", "steadfast do TTL key");
-        check("steadfast EXPIRE k 9", "steadfast do EXPIRE key seconds [NX|XX|GT|LT]");
-        check("steadfast ping", "steadfast cluster status");
-        check("steadfast member list", "steadfast node list");
-        check("steadfast member add m1", "steadfast node add HOST:PORT");
-        check("steadfast endpoint health", "steadfast cluster status");
-        check("steadfast -q kv put k v", "steadfast put KEY VALUE");
-        check("steadfast kv get k", "steadfast get KEY");
-        check("steadfast lock k", "steadfast put KEY OWNER --if-absent --ttl 30s");
-        check("steadfast snapshot save f", "steadfast export -f FILE");
-        check("steadfast cluster nodes", "steadfast cluster status");
-        check("steadfast publish c m", "redis-cli -p 7501 PUBLISH");
-        check("steadfast get k --json", "-o json");
-        check("steadfast get k --host=a", "--endpoint http://HOST:PORT");
-        check("steadfast get k --prefix", "steadfast list PREFIX");
+    fn commands_of_other_tools_get_their_equivalents() {
+        assert_suggests("steadfast set k v", "steadfast put KEY VALUE");
+        assert_suggests("steadfast GET k", "steadfast get");
+        assert_suggests("steadfast SETEX k 9 v", "steadfast put KEY VALUE --ttl 60s");
+        assert_suggests("steadfast ttl k", "steadfast do TTL key");
+        assert_suggests("steadfast EXPIRE k 9", "steadfast do EXPIRE key seconds [NX|XX|GT|LT]");
+        assert_suggests("steadfast ping", "steadfast cluster status");
+        assert_suggests("steadfast member list", "steadfast node list");
+        assert_suggests("steadfast member add m1", "steadfast node add HOST:PORT");
+        assert_suggests("steadfast endpoint health", "steadfast cluster status");
+        assert_suggests("steadfast -q kv put k v", "steadfast put KEY VALUE");
+        assert_suggests("steadfast kv get k", "steadfast get KEY");
+        assert_suggests("steadfast lock k", "steadfast put KEY OWNER --if-absent --ttl 30s");
+        assert_suggests("steadfast snapshot save f", "steadfast export -f FILE");
+        assert_suggests("steadfast cluster nodes", "steadfast cluster status");
+        assert_suggests("steadfast publish c m", "redis-cli -p 7501 PUBLISH");
+        assert_suggests("steadfast get k --json", "-o json");
+        assert_suggests("steadfast get k --host=a", "--endpoint http://HOST:PORT");
+        assert_suggests("steadfast get k --prefix", "steadfast list PREFIX");
     }
 
     #[test]
     fn hidden_commands_are_not_suggested() {
         for typed in ["steadfast scratch", "steadfast dev-scrach", "steadfast -v"] {
-            let text = suggestion(typed);
+            let text = error_text_for(typed);
             assert!(!text.contains("dev-scratch"), "{text}");
         }
     }
 
     #[test]
-    fn each_guess_maps_a_non_command_to_a_command() {
-        let commands = command_line();
+    fn every_suggestion_maps_an_unknown_command_to_a_real_one() {
+        let commands = build_cli();
         for (guesses, meant) in COMMANDS {
             for guess in *guesses {
                 let first = guess.split(' ').next().unwrap_or_default();
@@ -179,7 +174,7 @@ mod tests {
             let mut words = meant.split(' ');
             let first = words.next().and_then(|word| commands.find_subcommand(word));
             let first = first.unwrap_or_else(|| panic!("there is no {meant}"));
-            if GROUPS.contains(&first.get_name()) {
+            if COMMAND_GROUPS.contains(&first.get_name()) {
                 assert!(words.next().is_some_and(|word| first.find_subcommand(word).is_some()));
             }
         }

@@ -35,7 +35,7 @@ const WRITE_WAIT: Duration = Duration::from_millis(500);
 ///
 /// openraft warns of each heartbeat that does not arrive: hundreds a second while a peer is down.
 /// The transport says once that the peer is gone, so only openraft's errors are shown.
-pub(crate) fn init(node: bool, verbose: u8, no_color: bool) -> Option<FlushOnDrop> {
+pub(crate) fn init(node: bool, verbose: u8, no_color: bool) -> Option<LogFlushGuard> {
     let default = match (node, verbose) {
         (true, 0) => "info,openraft=error,sled=warn",
         (false, 0) => "warn",
@@ -43,11 +43,11 @@ pub(crate) fn init(node: bool, verbose: u8, no_color: bool) -> Option<FlushOnDro
         (_, _) => "trace",
     };
     let filter = match std::env::var(ENV) {
-        Ok(typed) if verbose == 0 => EnvFilter::new(directives(&typed, default)),
+        Ok(typed) if verbose == 0 => EnvFilter::new(filter_directives(&typed, default)),
         Ok(_) | Err(_) => EnvFilter::new(default),
     };
     let plain = no_color || std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    let log_writer = node.then(|| LogWriter::start(io::stderr()));
+    let log_writer = node.then(|| AsyncLogWriter::start(io::stderr()));
     let writer = match log_writer.clone() {
         Some(log_writer) => BoxMakeWriter::new(log_writer),
         None => BoxMakeWriter::new(io::stderr),
@@ -60,14 +60,14 @@ pub(crate) fn init(node: bool, verbose: u8, no_color: bool) -> Option<FlushOnDro
         .with_ansi(!plain && io::stderr().is_terminal())
         .init();
     if node {
-        std::panic::set_hook(Box::new(report));
+        std::panic::set_hook(Box::new(log_panic));
     }
-    log_writer.map(FlushOnDrop)
+    log_writer.map(LogFlushGuard)
 }
 
 /// Returns the filter. Without a global level the default applies, so a typo cannot hide why a node
 /// exited.
-fn directives(typed: &str, default: &str) -> String {
+fn filter_directives(typed: &str, default: &str) -> String {
     let parts = typed.split(',').map(str::trim).filter(|part| !part.is_empty());
     let parts = parts.map(|part| if part.eq_ignore_ascii_case("warning") { "warn" } else { part });
     let mut parts: Vec<_> = parts.collect();
@@ -78,7 +78,7 @@ fn directives(typed: &str, default: &str) -> String {
 }
 
 /// Logs a panic in place of the standard hook, which would block on standard error.
-fn report(panic: &PanicHookInfo<'_>) {
+fn log_panic(panic: &PanicHookInfo<'_>) {
     let what = panic.payload_as_str().unwrap_or("it says nothing");
     let at = panic.location().map(ToString::to_string).unwrap_or_default();
     let thread = std::thread::current();
@@ -93,48 +93,48 @@ fn report(panic: &PanicHookInfo<'_>) {
 
 /// Writes lines from a thread of its own. Clones share it.
 #[derive(Clone, Debug)]
-struct LogWriter {
-    queue: SyncSender<Line>,
-    state: Arc<State>,
+struct AsyncLogWriter {
+    queue: SyncSender<QueuedLogLine>,
+    state: Arc<LogWriterState>,
 }
 
 #[derive(Debug)]
-struct Line {
+struct QueuedLogLine {
     text: Vec<u8>,
     /// Notified once it is written.
     waiting: Option<SyncSender<()>>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct LogWriterState {
     /// Lines that were left out since the last one that was written.
     lost: AtomicU64,
     /// Whether a wait has timed out since then; if so, nobody else waits.
     is_stuck: AtomicBool,
 }
 
-impl LogWriter {
+impl AsyncLogWriter {
     fn start(output: impl Write + Send + 'static) -> Self {
         let (queue, lines) = sync_channel(LINES_MAX);
-        let state = Arc::<State>::default();
+        let state = Arc::<LogWriterState>::default();
         let known = Arc::clone(&state);
         let thread = std::thread::Builder::new().name("messages".to_owned());
-        let writing = thread.spawn(move || write(&lines, output, &known));
+        let writing = thread.spawn(move || write_loop(&lines, output, &known));
         // It ends with the process.
         drop(writing.expect("the system has a thread for messages"));
         Self { queue, state }
     }
 
-    fn say(&self, text: &[u8]) {
-        if self.queue.try_send(Line { text: text.to_owned(), waiting: None }).is_err() {
+    fn enqueue(&self, text: &[u8]) {
+        if self.queue.try_send(QueuedLogLine { text: text.to_owned(), waiting: None }).is_err() {
             self.state.lost.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Flushes the queue, with a timeout, unless the writer is stuck.
-    fn finish(&self) {
+    fn flush_with_timeout(&self) {
         let (waiting, written) = sync_channel(1);
-        let last = Line { text: Vec::new(), waiting: Some(waiting) };
+        let last = QueuedLogLine { text: Vec::new(), waiting: Some(waiting) };
         if self.state.is_stuck.load(Ordering::Relaxed) || self.queue.try_send(last).is_err() {
             return;
         }
@@ -145,8 +145,8 @@ impl LogWriter {
 }
 
 /// Writes lines until all senders are gone, dropping those that fail.
-fn write(lines: &Receiver<Line>, mut output: impl Write, state: &State) {
-    for Line { text, waiting } in lines {
+fn write_loop(lines: &Receiver<QueuedLogLine>, mut output: impl Write, state: &LogWriterState) {
+    for QueuedLogLine { text, waiting } in lines {
         let lost = state.lost.swap(0, Ordering::Relaxed);
         let told = match lost {
             0 => Ok(()),
@@ -163,30 +163,29 @@ fn write(lines: &Receiver<Line>, mut output: impl Write, state: &State) {
     }
 }
 
-/// The text of one event.
 #[derive(Debug)]
-struct Event<'a> {
-    log_writer: &'a LogWriter,
+struct LogEventBuffer<'a> {
+    log_writer: &'a AsyncLogWriter,
     is_error: bool,
 }
 
-impl<'a> MakeWriter<'a> for LogWriter {
-    type Writer = Event<'a>;
+impl<'a> MakeWriter<'a> for AsyncLogWriter {
+    type Writer = LogEventBuffer<'a>;
 
-    fn make_writer(&'a self) -> Event<'a> {
-        Event { log_writer: self, is_error: false }
+    fn make_writer(&'a self) -> LogEventBuffer<'a> {
+        LogEventBuffer { log_writer: self, is_error: false }
     }
 
-    fn make_writer_for(&'a self, event: &Metadata<'_>) -> Event<'a> {
-        Event { log_writer: self, is_error: *event.level() == Level::ERROR }
+    fn make_writer_for(&'a self, event: &Metadata<'_>) -> LogEventBuffer<'a> {
+        LogEventBuffer { log_writer: self, is_error: *event.level() == Level::ERROR }
     }
 }
 
-impl Write for Event<'_> {
+impl Write for LogEventBuffer<'_> {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        self.log_writer.say(text);
+        self.log_writer.enqueue(text);
         if self.is_error {
-            self.log_writer.finish();
+            self.log_writer.flush_with_timeout();
         }
         Ok(text.len())
     }
@@ -196,13 +195,13 @@ impl Write for Event<'_> {
     }
 }
 
-/// Has the last lines written before the process ends.
+/// Flushes the last lines before the process ends.
 #[derive(Debug)]
-pub(crate) struct FlushOnDrop(LogWriter);
+pub(crate) struct LogFlushGuard(AsyncLogWriter);
 
-impl Drop for FlushOnDrop {
+impl Drop for LogFlushGuard {
     fn drop(&mut self) {
-        self.0.finish();
+        self.0.flush_with_timeout();
     }
 }
 
@@ -212,16 +211,15 @@ mod tests {
 
     use super::*;
 
-    /// A mock standard error.
     #[derive(Clone, Debug, Default)]
-    struct Output {
+    struct MockStderr {
         written: Arc<Mutex<Vec<u8>>>,
         is_full: Arc<AtomicBool>,
         /// Held while the reader reads nothing.
         reader: Arc<Mutex<()>>,
     }
 
-    impl Write for Output {
+    impl Write for MockStderr {
         fn write(&mut self, text: &[u8]) -> io::Result<usize> {
             drop(self.reader.lock());
             if self.is_full.load(Ordering::Relaxed) {
@@ -236,16 +234,16 @@ mod tests {
         }
     }
 
-    impl Output {
+    impl MockStderr {
         fn text(&self) -> String {
             String::from_utf8(self.written.lock().expect("nobody panics").clone()).expect("text")
         }
     }
 
-    /// Waits until all is written. Unlike `finish`, also while the queue is full.
-    fn drain(log_writer: &LogWriter) {
+    /// Unlike `flush_with_timeout`, also waits while the queue is full.
+    fn wait_until_written(log_writer: &AsyncLogWriter) {
         let (waiting, written) = sync_channel(1);
-        let last = Line { text: Vec::new(), waiting: Some(waiting) };
+        let last = QueuedLogLine { text: Vec::new(), waiting: Some(waiting) };
         log_writer.queue.send(last).expect("the thread runs");
         written.recv().expect("the thread runs");
     }
@@ -260,22 +258,22 @@ mod tests {
             ("openraft=debug", "info,openraft=debug"),
             ("info, openraft=debug,", "info,openraft=debug"),
         ] {
-            assert_eq!(directives(typed, "info"), expected, "{typed}");
+            assert_eq!(filter_directives(typed, "info"), expected, "{typed}");
         }
     }
 
     #[test]
     fn unwritable_lines_are_counted_and_logging_continues() {
-        let output = Output::default();
-        let log_writer = LogWriter::start(output.clone());
-        log_writer.say(b"one\n");
-        drain(&log_writer);
+        let output = MockStderr::default();
+        let log_writer = AsyncLogWriter::start(output.clone());
+        log_writer.enqueue(b"one\n");
+        wait_until_written(&log_writer);
         output.is_full.store(true, Ordering::Relaxed);
-        log_writer.say(b"two\n");
-        log_writer.say(b"three\n");
-        drain(&log_writer);
+        log_writer.enqueue(b"two\n");
+        log_writer.enqueue(b"three\n");
+        wait_until_written(&log_writer);
         output.is_full.store(false, Ordering::Relaxed);
-        let mut error = Event { log_writer: &log_writer, is_error: true };
+        let mut error = LogEventBuffer { log_writer: &log_writer, is_error: true };
         error.write_all(b"four\n").expect("it takes all");
         let missing = "(2 log lines were dropped: they could not be written)";
         assert_eq!(output.text(), format!("one\n{missing}\nfour\n"));
@@ -283,18 +281,16 @@ mod tests {
 
     #[test]
     fn stalled_log_reader_blocks_nobody() {
-        let output = Output::default();
-        let log_writer = LogWriter::start(output.clone());
+        let output = MockStderr::default();
+        let log_writer = AsyncLogWriter::start(output.clone());
         let still = output.reader.lock().expect("nobody panics");
         for _ in 0..2 * LINES_MAX {
-            Event { log_writer: &log_writer, is_error: true }
-                .write_all(b"x\n")
-                .expect("it takes all");
+            LogEventBuffer { log_writer: &log_writer, is_error: true }.write_all(b"x\n").expect("it takes all");
         }
         drop(still);
-        drain(&log_writer);
-        log_writer.say(b"last\n");
-        drain(&log_writer);
+        wait_until_written(&log_writer);
+        log_writer.enqueue(b"last\n");
+        wait_until_written(&log_writer);
         let text = output.text();
         assert!(text.contains("log lines were dropped") && text.ends_with("last\n"), "{text}");
     }

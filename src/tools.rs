@@ -9,37 +9,28 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use clap::CommandFactory;
-use steadfast_cli::command::tool::{DESCRIBE, Description, NotFound, find};
+use steadfast_cli::command::tool::{DESCRIBE_ARG, ToolCommandDescription, ToolNotFoundError, find_tool_executable};
 use steadfast_cli::exit::Exit;
 
-/// An external subcommand.
 #[derive(Debug)]
-pub(crate) struct Tool {
-    /// The subcommand's name.
+pub(crate) struct ExternalTool {
     pub(crate) name: &'static str,
-    /// What it does, in a line.
     summary: &'static str,
-    /// The program.
     program: &'static str,
 }
 
-/// All of them.
-pub(crate) const TOOLS: &[Tool] = &[
-    Tool {
+pub(crate) const TOOLS: &[ExternalTool] = &[
+    ExternalTool {
         name: "jepsen",
         summary: "Inject faults into a cluster and check its guarantees",
         program: "steadfast-jepsen",
     },
-    Tool {
-        name: "bench",
-        summary: "Measure a cluster's throughput and latency",
-        program: "steadfast-bench",
-    },
+    ExternalTool { name: "bench", summary: "Measure a cluster's throughput and latency", program: "steadfast-bench" },
 ];
 
 /// Returns the requested tool and its arguments. `typed`: all arguments, including the program name.
-pub(crate) fn asked(typed: &[OsString]) -> Option<(&'static Tool, Vec<OsString>)> {
-    let options = crate::Args::command();
+pub(crate) fn find_requested_tool(typed: &[OsString]) -> Option<(&'static ExternalTool, Vec<OsString>)> {
+    let options = crate::MainCliArgs::command();
     let options = options.get_arguments().cloned().map(|arg| arg.env(None::<&str>));
     // Everything after the first word that is not a global option.
     let line = clap::Command::new("steadfast").args(options).allow_external_subcommands(true);
@@ -56,37 +47,32 @@ pub(crate) fn asked(typed: &[OsString]) -> Option<(&'static Tool, Vec<OsString>)
     Some((find(tool.to_str()?)?, [&[asks.into()], about].concat()))
 }
 
-impl Tool {
-    /// Returns the command as `--help` lists it.
-    pub(crate) fn listed(&self) -> clap::Command {
+impl ExternalTool {
+    pub(crate) fn help_command(&self) -> clap::Command {
         clap::Command::new(self.name).about(self.summary)
     }
 
     /// Returns the command for shell completion, as described by the tool itself if it is installed.
-    pub(crate) fn described(&self) -> clap::Command {
-        let told = find(self.program).ok().and_then(|program| describe(&program));
-        told.map_or_else(|| self.listed(), Description::into_command)
+    pub(crate) fn completion_command(&self) -> clap::Command {
+        let told = find_tool_executable(self.program).ok().and_then(|program| query_description(&program));
+        told.map_or_else(|| self.help_command(), ToolCommandDescription::into_command)
     }
 
-    /// Execs the program with these arguments.
-    pub(crate) fn run(&self, words: &[OsString]) -> ExitCode {
-        let (why, next) = match find(self.program) {
+    pub(crate) fn exec(&self, words: &[OsString]) -> ExitCode {
+        let (why, next) = match find_tool_executable(self.program) {
             Ok(program) => {
                 let why = Command::new(&program).args(words).exec();
-                (
-                    format!("{} cannot be run: {why}", program.display()),
-                    "check that it is executable",
-                )
+                (format!("{} cannot be run: {why}", program.display()), "check that it is executable")
             }
-            Err(missing) => (missing.to_string(), NotFound::ADVICE),
+            Err(missing) => (missing.to_string(), ToolNotFoundError::NOT_FOUND_ADVICE),
         };
         tracing::error!("steadfast {}: {why}\n  next   {next}", self.name);
         Exit::Unexpected.into()
     }
 }
 
-fn describe(program: &Path) -> Option<Description> {
-    let told = Command::new(program).arg(DESCRIBE).output().ok()?;
+fn query_description(program: &Path) -> Option<ToolCommandDescription> {
+    let told = Command::new(program).arg(DESCRIBE_ARG).output().ok()?;
     serde_json::from_slice(&told.stdout).ok()
 }
 
@@ -98,9 +84,9 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(typed: &str, expected: Option<&str>) {
+    fn assert_tool_args(typed: &str, expected: Option<&str>) {
         let words: Vec<OsString> = typed.split(' ').map(Into::into).collect();
-        let found = asked(&words).map(|(tool, words)| {
+        let found = find_requested_tool(&words).map(|(tool, words)| {
             assert_eq!(tool.name, "jepsen");
             words.join(" ".as_ref()).into_string().expect("text")
         });
@@ -109,30 +95,27 @@ mod tests {
 
     #[test]
     fn tool_gets_every_argument_but_its_name() {
-        check("steadfast jepsen", Some(""));
-        check("steadfast jepsen run -q --seed 1", Some("run -q --seed 1"));
-        check(
-            "steadfast -o json --endpoint=a jepsen check -- -d",
-            Some("-o json --endpoint=a check -- -d"),
-        );
-        check("steadfast jepsen --help", Some("--help"));
-        check("steadfast help jepsen", Some("--help"));
-        check("steadfast help jepsen run", Some("help run"));
+        assert_tool_args("steadfast jepsen", Some(""));
+        assert_tool_args("steadfast jepsen run -q --seed 1", Some("run -q --seed 1"));
+        assert_tool_args("steadfast -o json --endpoint=a jepsen check -- -d", Some("-o json --endpoint=a check -- -d"));
+        assert_tool_args("steadfast jepsen --help", Some("--help"));
+        assert_tool_args("steadfast help jepsen", Some("--help"));
+        assert_tool_args("steadfast help jepsen run", Some("help run"));
         for other in ["steadfast", "steadfast get jepsen", "steadfast --endpoint jepsen get k"] {
-            check(other, None);
+            assert_tool_args(other, None);
         }
-        check("steadfast --help jepsen", None);
-        check("steadfast --nonsense jepsen", None);
+        assert_tool_args("steadfast --help jepsen", None);
+        assert_tool_args("steadfast --nonsense jepsen", None);
     }
 
     #[test]
-    fn shells_complete_a_tool_as_if_it_was_in_this_program() {
-        let own = steadfast_jepsen::command::Command::augment_subcommands(TOOLS[0].listed());
-        let told = serde_json::to_string(&Description::of(own.clone())).expect("it becomes JSON");
-        let told: Description = serde_json::from_str(&told).expect("it was just written");
+    fn shells_complete_external_tools_like_builtin_commands() {
+        let own = steadfast_jepsen::command::JepsenCommand::augment_subcommands(TOOLS[0].help_command());
+        let told = serde_json::to_string(&ToolCommandDescription::from_command(own.clone())).expect("it becomes JSON");
+        let told: ToolCommandDescription = serde_json::from_str(&told).expect("it was just written");
         for shell in Shell::value_variants() {
             let script = |tool: clap::Command| {
-                let (mut script, mut whole) = (Vec::new(), crate::Args::command().subcommand(tool));
+                let (mut script, mut whole) = (Vec::new(), crate::MainCliArgs::command().subcommand(tool));
                 clap_complete::generate(*shell, &mut whole, "steadfast", &mut script);
                 String::from_utf8(script).expect("text")
             };

@@ -1,4 +1,4 @@
-//! Turns command-line flags into a [`Load`] and its target.
+//! Turns command-line flags into a [`LoadSpec`] and its target.
 
 use std::fs::File;
 use std::io::{IsTerminal, Write};
@@ -8,14 +8,14 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use steadfast_cli::client::ENDPOINTS_DEFAULT;
-use steadfast_cli::command::Globals;
+use steadfast_cli::command::GlobalOptions;
 
 use crate::error::BenchError;
-use crate::load::{Choice, Length, Load};
-use crate::report::{Report, live, page};
-use crate::target::{Route, Target, read_tls};
-use crate::units::{self, grouped};
-use crate::wire::{Protocol, Shape};
+use crate::load::{KeyDistribution, LoadLimit, LoadSpec};
+use crate::report::{LoadReport, format_progress_line, page};
+use crate::target::{LoadTarget, RoutingMode, load_tls_config};
+use crate::units::{self, format_with_commas};
+use crate::wire::{LoadProtocol, RequestOptions};
 
 pub(crate) const HELP: &str = "\
 Measures a cluster's throughput and latency under load.
@@ -43,49 +43,49 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The flags of `steadfast bench`.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Flags {
+pub(crate) struct LoadFlags {
     /// The servers that were named.
     #[arg(skip)]
     pub(crate) named: Vec<String>,
 
     /// Protocol of the servers
-    #[arg(long, value_enum, default_value_t = Protocol::Http)]
-    pub(crate) protocol: Protocol,
+    #[arg(long, value_enum, default_value_t = LoadProtocol::Http)]
+    pub(crate) protocol: LoadProtocol,
 
     /// How requests are routed
-    #[arg(long, value_enum, default_value_t = Route::Any)]
-    route: Route,
+    #[arg(long, value_enum, default_value_t = RoutingMode::Any)]
+    route: RoutingMode,
 
     /// Number of clients
-    #[arg(short, long, value_name = "COUNT", default_value = "64", value_parser = units::up_to::<CONNECTIONS_MAX>)]
+    #[arg(short, long, value_name = "COUNT", default_value = "64", value_parser = units::parse_count_up_to::<CONNECTIONS_MAX>)]
     connections: usize,
 
     /// Pipeline depth: requests a client sends before waiting for the responses
-    #[arg(long, value_name = "COUNT", default_value = "1", value_parser = units::up_to::<DEPTH_MAX>)]
+    #[arg(long, value_name = "COUNT", default_value = "1", value_parser = units::parse_count_up_to::<DEPTH_MAX>)]
     depth: usize,
 
     /// Number of client threads
-    #[arg(long, value_name = "COUNT", default_value = "1", value_parser = units::up_to::<THREADS_MAX>)]
+    #[arg(long, value_name = "COUNT", default_value = "1", value_parser = units::parse_count_up_to::<THREADS_MAX>)]
     threads: usize,
 
     /// Send requests at this fixed rate per second (open loop)
-    #[arg(long, value_name = "RATE", value_parser = units::rate)]
+    #[arg(long, value_name = "RATE", value_parser = units::parse_rate)]
     rate: Option<f64>,
 
     /// Duration of the measurement
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = units::time)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = units::parse_duration)]
     time: Duration,
 
     /// Measure this many requests instead of a fixed duration
-    #[arg(long, value_name = "COUNT", conflicts_with = "time", value_parser = units::number)]
+    #[arg(long, value_name = "COUNT", conflicts_with = "time", value_parser = units::parse_integer)]
     requests: Option<u64>,
 
     /// Warm-up time before measuring
-    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = units::time)]
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = units::parse_duration)]
     warm_up: Duration,
 
     /// Fraction of requests that are reads, from 0 to 1
-    #[arg(long, value_name = "SHARE", default_value = "0.9", value_parser = units::share)]
+    #[arg(long, value_name = "SHARE", default_value = "0.9", value_parser = units::parse_fraction)]
     reads: f64,
 
     /// Number of keys
@@ -93,15 +93,15 @@ pub(crate) struct Flags {
     keys: u64,
 
     /// Pick keys from a Zipf distribution with this exponent, such as 0.99
-    #[arg(long, value_name = "EXPONENT", value_parser = units::exponent)]
+    #[arg(long, value_name = "EXPONENT", value_parser = units::parse_zipf_exponent)]
     zipf: Option<f64>,
 
     /// Value size in bytes
-    #[arg(long, value_name = "SIZE", default_value = "256", value_parser = units::value_size)]
+    #[arg(long, value_name = "SIZE", default_value = "256", value_parser = units::parse_value_size)]
     value_size: usize,
 
     /// TTL of written keys; reads may then miss
-    #[arg(long, value_name = "DURATION", value_parser = units::time)]
+    #[arg(long, value_name = "DURATION", value_parser = units::parse_duration)]
     ttl: Option<Duration>,
 
     /// Do not preload the keys; reads may then miss
@@ -117,66 +117,56 @@ pub(crate) struct Flags {
     report: Option<PathBuf>,
 }
 
-impl Flags {
-    /// Puts the load on its servers, and sums up what came of it.
-    pub(crate) fn run(&self, globals: &Globals, stop: &AtomicBool) -> Result<Report, BenchError> {
-        self.check()?;
-        let mut load = self.load(globals)?;
+impl LoadFlags {
+    pub(crate) fn run(&self, globals: &GlobalOptions, stop: &AtomicBool) -> Result<LoadReport, BenchError> {
+        self.validate()?;
+        let mut load = self.to_load(globals)?;
         let page = match self.report.as_deref() {
-            Some(path) => Some((path, writable(path)?)),
+            Some(path) => Some((path, create_report_file(path)?)),
             None => None,
         };
         let defaults: &[&str] = match (self.protocol, self.route) {
-            (Protocol::Http, _) => &ENDPOINTS_DEFAULT,
-            (Protocol::Etcd, _) => &["127.0.0.1:2379"],
-            (Protocol::Redis, Route::Any) => {
-                &["127.0.0.1:7501", "127.0.0.1:7502", "127.0.0.1:7503"]
-            }
-            (Protocol::Redis, Route::Leader) => {
-                &["127.0.0.1:7601", "127.0.0.1:7602", "127.0.0.1:7603"]
-            }
+            (LoadProtocol::Http, _) => &ENDPOINTS_DEFAULT,
+            (LoadProtocol::Etcd, _) => &["127.0.0.1:2379"],
+            (LoadProtocol::Redis, RoutingMode::Any) => &["127.0.0.1:7501", "127.0.0.1:7502", "127.0.0.1:7503"],
+            (LoadProtocol::Redis, RoutingMode::Leader) => &["127.0.0.1:7601", "127.0.0.1:7602", "127.0.0.1:7603"],
         };
         let (ca, cert) = (globals.ca.as_deref(), globals.cert.as_deref());
         let wants_tls = ca.or(cert).is_some()
-            || self
-                .named
-                .iter()
-                .any(|it| it.starts_with("https://") || it.starts_with("rediss://"));
-        let tls = wants_tls.then(|| read_tls(ca, cert)).transpose()?;
-        let target = Target::find(&self.named, defaults, tls.as_ref(), self.route, &load.shape)?;
+            || self.named.iter().any(|it| it.starts_with("https://") || it.starts_with("rediss://"));
+        let tls = wants_tls.then(|| load_tls_config(ca, cert)).transpose()?;
+        let target = LoadTarget::discover(&self.named, defaults, tls.as_ref(), self.route, &load.options)?;
         let is_live = !globals.quiet && std::io::stderr().is_terminal();
         if 0.0 < self.reads && !self.no_fill {
             if is_live {
-                say(&format!("\r\x1b[Kwriting {} keys", grouped(self.keys)));
+                print_progress(&format!("\r\x1b[Kwriting {} keys", format_with_commas(self.keys)));
             }
-            load.fill(0..self.keys, &target, stop)?;
+            load.prefill(0..self.keys, &target, stop)?;
         }
-        load.may_miss = self.no_fill || self.ttl.is_some();
+        load.allow_misses = self.no_fill || self.ttl.is_some();
         let outcome = load.run(&target, stop, |point| {
             if is_live {
-                say(&format!("\r\x1b[K{}", live(point, load.length)));
+                print_progress(&format!("\r\x1b[K{}", format_progress_line(point, load.limit)));
             }
         });
         if is_live {
-            say("\r\x1b[K");
+            print_progress("\r\x1b[K");
         }
-        let report = Report::new(&load, &target, &outcome?);
+        let report = LoadReport::new(&load, &target, &outcome?);
         if let Some((path, mut file)) = page {
-            let written = file.write_all(page::page(&report).as_bytes());
-            written.map_err(|error| no_page(path, &error))?;
+            let written = file.write_all(page::render_html_page(&report).as_bytes());
+            written.map_err(|error| report_file_error(path, &error))?;
         }
         Ok(report)
     }
 
-    /// Rejects what does not go together.
-    fn check(&self) -> Result<(), BenchError> {
-        if self.ttl.is_some() && self.protocol == Protocol::Etcd {
+    fn validate(&self) -> Result<(), BenchError> {
+        if self.ttl.is_some() && self.protocol == LoadProtocol::Etcd {
             let what = "--ttl is not supported for etcd, which uses leases";
             return Err(BenchError::usage(what, "omit it"));
         }
-        if 0 < self.wait && self.protocol != Protocol::Redis {
-            let what =
-                "--wait applies only to --protocol redis; others respond once a write is durable";
+        if 0 < self.wait && self.protocol != LoadProtocol::Redis {
+            let what = "--wait applies only to --protocol redis; others respond once a write is durable";
             return Err(BenchError::usage(what, "omit it"));
         }
         if self.connections < self.threads {
@@ -189,10 +179,10 @@ impl Flags {
         Ok(())
     }
 
-    fn load(&self, globals: &Globals) -> Result<Load, BenchError> {
-        let token = globals.token_file.as_deref().map(token).transpose()?;
-        Ok(Load {
-            shape: Shape {
+    fn to_load(&self, globals: &GlobalOptions) -> Result<LoadSpec, BenchError> {
+        let token = globals.token_file.as_deref().map(read_token_file).transpose()?;
+        Ok(LoadSpec {
+            options: RequestOptions {
                 protocol: self.protocol,
                 value_bytes: self.value_size,
                 ttl: self.ttl,
@@ -202,45 +192,43 @@ impl Flags {
                 timeout: globals.timeout.unwrap_or(TIMEOUT),
             },
             connections: self.connections,
-            depth: self.depth,
+            pipeline_depth: self.depth,
             threads: self.threads,
-            choice: match self.zipf {
-                Some(exponent) => Choice::Zipf(self.keys, exponent),
-                None => Choice::Uniform(self.keys),
+            distribution: match self.zipf {
+                Some(exponent) => KeyDistribution::Zipf(self.keys, exponent),
+                None => KeyDistribution::Uniform(self.keys),
             },
-            reads: self.reads,
+            read_ratio: self.reads,
             rate: self.rate,
             warm_up: self.warm_up,
-            length: self.requests.map_or(Length::Time(self.time), Length::Requests),
-            may_miss: false,
+            limit: self.requests.map_or(LoadLimit::Time(self.time), LoadLimit::Requests),
+            allow_misses: false,
         })
     }
 }
 
 /// Reads a token or a password.
-fn token(path: &Path) -> Result<Arc<str>, BenchError> {
+fn read_token_file(path: &Path) -> Result<Arc<str>, BenchError> {
     let text = std::fs::read_to_string(path);
     let text = text.map_err(|error| format!("{} cannot be read: {error}", path.display()));
     let token = text.and_then(|text| match text.trim() {
-        token if !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()) => {
-            Ok(Arc::from(token))
-        }
+        token if !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(Arc::from(token)),
         _ => Err(format!("{} holds no token: expected one line without spaces", path.display())),
     });
     token.map_err(|what| BenchError::usage(what, "use the servers' token file"))
 }
 
 /// Opens the report file up front, so a bad path fails before the measurement.
-fn writable(path: &Path) -> Result<File, BenchError> {
-    File::create(path).map_err(|error| no_page(path, &error))
+fn create_report_file(path: &Path) -> Result<File, BenchError> {
+    File::create(path).map_err(|error| report_file_error(path, &error))
 }
 
-fn no_page(path: &Path, error: &std::io::Error) -> BenchError {
+fn report_file_error(path: &Path, error: &std::io::Error) -> BenchError {
     let what = format!("{} cannot be written: {error}", path.display());
     BenchError::usage(what, "choose another file with --report FILE")
 }
 
-pub(crate) fn say(text: &str) {
+pub(crate) fn print_progress(text: &str) {
     let mut stderr = std::io::stderr().lock();
     drop(stderr.write_all(text.as_bytes()).and_then(|()| stderr.flush()));
 }
@@ -248,11 +236,11 @@ pub(crate) fn say(text: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Args;
+    use crate::BenchCliArgs;
 
-    fn refused(words: &[&str]) -> String {
+    fn usage_error_for(words: &[&str]) -> String {
         let words = [&["steadfast-bench"], words].concat();
-        match Args::read(&words) {
+        match BenchCliArgs::parse_argv(&words) {
             Err(error) => error.to_string(),
             Ok(args) => {
                 let ran = args.load.run(&args.globals, &AtomicBool::new(true));
@@ -287,18 +275,18 @@ mod tests {
             (&["compare", "--rounds", "0"], "0 is not in 1..="),
             (&["--keys", "5", "compare"], "--keys <COUNT> does not apply to `compare`"),
         ] {
-            let said = refused(words);
+            let said = usage_error_for(words);
             assert!(said.contains(says), "{words:?}: no {says:?} in\n{said}");
         }
     }
 
     #[test]
-    fn flags_become_a_load() {
+    fn flags_are_converted_to_a_load_spec() {
         let words = "steadfast-bench --zipf 0.99 --keys 5,000 --requests 1,000 --rate 2,500 --ttl 1m --depth 4";
-        let args = Args::read(words.split(' ')).expect("good words");
-        let load = args.load.load(&args.globals).expect("a load");
-        assert_eq!(load.choice, Choice::Zipf(5_000, 0.99));
-        assert_eq!((load.length, load.depth), (Length::Requests(1_000), 4));
-        assert_eq!((load.rate, load.shape.ttl), (Some(2_500.0), Some(Duration::from_secs(60))));
+        let args = BenchCliArgs::parse_argv(words.split(' ')).expect("good words");
+        let load = args.load.to_load(&args.globals).expect("a load");
+        assert_eq!(load.distribution, KeyDistribution::Zipf(5_000, 0.99));
+        assert_eq!((load.limit, load.pipeline_depth), (LoadLimit::Requests(1_000), 4));
+        assert_eq!((load.rate, load.options.ttl), (Some(2_500.0), Some(Duration::from_secs(60))));
     }
 }

@@ -7,13 +7,13 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::clock;
-use crate::compare::shape;
+use crate::compare::request_options;
 use crate::error::BenchError;
-use crate::load::{Choice, Length, Load, Outcome};
-use crate::servers::{Fleet, Kind, Site, Spec, start_fleet};
-use crate::target::Route;
-use crate::units::{self, digits3, grouped};
-use crate::wire::Protocol;
+use crate::load::{KeyDistribution, LoadLimit, LoadResult, LoadSpec};
+use crate::servers::{ServerGroup, ServerKind, ServerSpec, ServerWorkspace, start_server_group};
+use crate::target::RoutingMode;
+use crate::units::{self, format_three_digits, format_with_commas};
+use crate::wire::LoadProtocol;
 
 pub(crate) const HELP: &str = "\
 Fills a cluster in steps, measuring resource use and performance after each.
@@ -27,15 +27,14 @@ Starts a temporary cluster, like `steadfast bench compare`. After each step, 64 
 read random keys. Writes then run at a fixed rate of half the measured throughput, to show the
 effect of snapshots on latency. Finally, one node is restarted.";
 
-/// Clients of all loads.
 const CONNECTIONS: usize = 64;
-/// How many keys the first step has, at most: how a cluster answers that is almost empty.
-const FIRST_STEP: u64 = 100_000;
+/// Maximum keys in the first step, which measures an almost empty cluster.
+const FIRST_STEP_KEYS: u64 = 100_000;
 const WARM_UP: Duration = Duration::from_millis(500);
 
 /// The flags of `steadfast bench grow`.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Flags {
+pub(crate) struct GrowFlags {
     /// Final number of keys
     #[arg(long, value_name = "COUNT", default_value = "10,000,000", value_parser = crate::keys::parse_count)]
     keys: u64,
@@ -45,11 +44,11 @@ pub(crate) struct Flags {
     step: u64,
 
     /// Value size in bytes
-    #[arg(long, value_name = "SIZE", default_value = "64", value_parser = units::value_size)]
+    #[arg(long, value_name = "SIZE", default_value = "64", value_parser = units::parse_value_size)]
     value_size: usize,
 
     /// Duration of the measurement after each step
-    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = units::time)]
+    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = units::parse_duration)]
     time: Duration,
 
     /// Load keys with Redis pipelining, several times faster than HTTP
@@ -58,7 +57,7 @@ pub(crate) struct Flags {
 
     /// Cluster settings, such as steadfast:shards=1
     #[arg(long, value_name = "SERVERS", default_value = "steadfast")]
-    with: Spec,
+    with: ServerSpec,
 
     /// Parent of the temporary directory; must be on a disk
     #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
@@ -67,17 +66,17 @@ pub(crate) struct Flags {
 
 /// How a cluster grew.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Growth {
+pub(crate) struct GrowthReport {
     pub(crate) version: &'static str,
     pub(crate) value_bytes: usize,
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<GrowthStep>,
     /// From the start of a node that has everything until it was ready.
     pub(crate) restart_s: f64,
 }
 
 /// What was seen after a step.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) struct Step {
+pub(crate) struct GrowthStep {
     pub(crate) keys: u64,
     /// Keys a second, while they were written for the first time.
     pub(crate) filled_per_second: f64,
@@ -94,105 +93,96 @@ pub(crate) struct Step {
     pub(crate) failed: u64,
 }
 
-impl Flags {
-    /// Fills a cluster. `say` is told what is going on.
-    pub(crate) fn run(
-        &self,
-        stop: &AtomicBool,
-        mut say: impl FnMut(&str),
-    ) -> Result<Growth, BenchError> {
-        if self.with.kind != Kind::Steadfast {
+impl GrowFlags {
+    /// Fills a cluster, reporting progress through the callback.
+    pub(crate) fn run(&self, stop: &AtomicBool, mut say: impl FnMut(&str)) -> Result<GrowthReport, BenchError> {
+        if self.with.kind != ServerKind::Steadfast {
             let what = "this benchmark supports only steadfast";
             return Err(BenchError::usage(what, "use `steadfast bench compare` for other servers"));
         }
-        let site = Site::new(&self.dir, stop)?;
+        let site = ServerWorkspace::new(&self.dir, stop)?;
         say(&format!("starting {}", self.with.name));
-        let mut fleet = start_fleet(&self.with, &site)?;
-        let empty = fleet.usage()?.memory as f64;
+        let mut fleet = start_server_group(&self.with, &site)?;
+        let empty = fleet.resource_usage()?.memory_bytes as f64;
         let (mut steps, mut keys) = (Vec::new(), 0);
         while keys < self.keys {
-            let next = if keys == 0 { FIRST_STEP } else { (keys / self.step + 1) * self.step };
+            let next = if keys == 0 { FIRST_STEP_KEYS } else { (keys / self.step + 1) * self.step };
             let next = next.min(self.keys);
-            let step = self.step(&fleet, &site, keys..next, empty)?;
+            let step = self.fill_and_measure(&fleet, &site, keys..next, empty)?;
             say(&format!(
                 "{} keys, {} writes/s",
-                grouped(next),
-                grouped(units::whole(step.writes_per_second))
+                format_with_commas(next),
+                format_with_commas(units::round_to_u64(step.writes_per_second))
             ));
             steps.push(step);
             keys = next;
         }
         say("restarting a node");
-        let restart_s = clock::seconds(fleet.restart(&site)?);
-        Ok(Growth {
-            version: env!("CARGO_PKG_VERSION"),
-            value_bytes: self.value_size,
-            steps,
-            restart_s,
-        })
+        let restart_s = clock::to_seconds(fleet.restart_one_server(&site)?);
+        Ok(GrowthReport { version: env!("CARGO_PKG_VERSION"), value_bytes: self.value_size, steps, restart_s })
     }
 
-    fn step(
+    fn fill_and_measure(
         &self,
-        fleet: &Fleet,
-        site: &Site<'_>,
+        fleet: &ServerGroup,
+        site: &ServerWorkspace<'_>,
         new: std::ops::Range<u64>,
         empty: f64,
-    ) -> Result<Step, BenchError> {
-        let shape = shape(self.value_size);
-        let (target, shape) = fleet.target(&[Protocol::Http], Route::Leader, &shape)?;
-        let writes = Load {
-            shape,
+    ) -> Result<GrowthStep, BenchError> {
+        let options = request_options(self.value_size);
+        let (target, options) = fleet.target_for(&[LoadProtocol::Http], RoutingMode::Leader, &options)?;
+        let writes = LoadSpec {
+            options,
             connections: CONNECTIONS,
-            depth: 1,
+            pipeline_depth: 1,
             threads: 1,
-            choice: Choice::Uniform(new.end),
-            reads: 0.0,
+            distribution: KeyDistribution::Uniform(new.end),
+            read_ratio: 0.0,
             rate: None,
             warm_up: WARM_UP,
-            length: Length::Time(self.time),
-            may_miss: false,
+            limit: LoadLimit::Time(self.time),
+            allow_misses: false,
         };
-        let before = fleet.usage()?;
+        let before = fleet.resource_usage()?;
         let (count, keys) = ((new.end - new.start) as f64, new.end);
-        let protocol = if self.pipelined { Protocol::Redis } else { Protocol::Http };
-        let (filled_at, shape) = fleet.target(&[protocol], Route::Leader, &writes.shape)?;
-        let filled = Load { shape, ..writes.clone() }.fill(new, &filled_at, site.stop)?;
+        let protocol = if self.pipelined { LoadProtocol::Redis } else { LoadProtocol::Http };
+        let (filled_at, options) = fleet.target_for(&[protocol], RoutingMode::Leader, &writes.options)?;
+        let filled = LoadSpec { options, ..writes.clone() }.prefill(new, &filled_at, site.stop)?;
         site.check_interrupted()?;
-        let used = fleet.usage()?.since(before);
-        let run = |load: &Load| -> Result<Outcome, BenchError> {
+        let used = fleet.resource_usage()?.since(before);
+        let run = |load: &LoadSpec| -> Result<LoadResult, BenchError> {
             let outcome = load.run(&target, site.stop, |_| {})?;
             site.check_interrupted()?;
             Ok(outcome)
         };
         let written = run(&writes)?;
-        let read = run(&Load { reads: 1.0, ..writes.clone() })?;
-        let half = run(&Load { rate: Some((written.rate() / 2.0).max(1.0)), ..writes.clone() })?;
+        let read = run(&LoadSpec { read_ratio: 1.0, ..writes.clone() })?;
+        let half = run(&LoadSpec { rate: Some((written.throughput() / 2.0).max(1.0)), ..writes.clone() })?;
         let us = |quantile| half.tally.writes.value_at_quantile(quantile) as f64 / 1e3;
-        let (nodes, memory) = (fleet.size() as f64, used.memory as f64);
-        Ok(Step {
+        let (nodes, memory) = (fleet.server_count() as f64, used.memory_bytes as f64);
+        Ok(GrowthStep {
             keys,
-            filled_per_second: filled.rate(),
-            written_per_key: used.written as f64 / nodes / count,
+            filled_per_second: filled.throughput(),
+            written_per_key: used.disk_written_bytes as f64 / nodes / count,
             memory_bytes: memory / nodes,
             memory_per_key: (memory - empty).max(0.0) / nodes / keys as f64,
-            writes_per_second: written.rate(),
-            reads_per_second: read.rate(),
+            writes_per_second: written.throughput(),
+            reads_per_second: read.throughput(),
             half_p50_us: us(0.5),
             half_p99_us: us(0.99),
-            failed: [&written, &read, &half].map(|it| it.tally.wrong()).iter().sum(),
+            failed: [&written, &read, &half].map(|it| it.tally.failure_count()).iter().sum(),
         })
     }
 }
 
-impl Growth {
-    pub(crate) fn failed(&self) -> u64 {
+impl GrowthReport {
+    pub(crate) fn failed_count(&self) -> u64 {
         self.steps.iter().map(|step| step.failed).sum()
     }
 
     pub(crate) fn to_text(&self) -> String {
-        let latency = |us: f64| units::latency(units::whole(us * 1e3));
-        let rate = |rate: f64| grouped(units::whole(rate));
+        let latency = |us: f64| units::format_latency(units::round_to_u64(us * 1e3));
+        let rate = |rate: f64| format_with_commas(units::round_to_u64(rate));
         let mut text = format!(
             "values of {} bytes; disk and memory per node; write latency at half the peak \
              rate\n\n{:>11} {:>9} {:>13} {:>10} {:>9} {:>9} {:>9} {:>9} {:>9}\n",
@@ -210,22 +200,22 @@ impl Growth {
         for step in &self.steps {
             text += &format!(
                 "{:>11} {:>9} {:>13} {:>10} {:>9} {:>9} {:>9} {:>9} {:>9}\n",
-                grouped(step.keys),
+                format_with_commas(step.keys),
                 rate(step.filled_per_second),
-                units::bytes(step.written_per_key),
-                units::bytes(step.memory_bytes),
-                units::bytes(step.memory_per_key),
+                units::format_bytes(step.written_per_key),
+                units::format_bytes(step.memory_bytes),
+                units::format_bytes(step.memory_per_key),
                 rate(step.writes_per_second),
                 rate(step.reads_per_second),
                 latency(step.half_p50_us),
                 latency(step.half_p99_us),
             );
         }
-        let failed = grouped(self.failed());
+        let failed = format_with_commas(self.failed_count());
         text + &format!(
             "\nafter a clean shutdown, a node was ready {} s after its start; {failed} \
              requests failed\n",
-            digits3(self.restart_s)
+            format_three_digits(self.restart_s)
         )
     }
 }

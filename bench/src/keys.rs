@@ -9,20 +9,20 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 use steadfast_cli::api::slot;
 
-use crate::units::{self, grouped};
+use crate::units::{self, format_with_commas};
 
-pub(crate) const PREFIX: &str = "bench:";
-pub(crate) const DIGITS: usize = 10;
-pub(crate) const COUNT_MAX: u64 = 1_000_000_000;
-/// Larger than [`COUNT_MAX`] and prime, so that multiplying by it modulo any count leaves out no key.
+pub(crate) const KEY_PREFIX: &str = "bench:";
+pub(crate) const KEY_DIGITS: usize = 10;
+pub(crate) const KEYS_MAX: u64 = 1_000_000_000;
+/// Prime and larger than [`KEYS_MAX`], so that multiplying by it modulo any count leaves out no key.
 const SCATTER: u64 = 2_654_435_761;
 /// Maximum draws to find a key that a given node leads; far more than needed if it leads any.
 const DRAWS_MAX: usize = 10_000;
 
-pub(crate) type Digits = [u8; DIGITS];
+pub(crate) type KeyDigits = [u8; KEY_DIGITS];
 
-pub(crate) fn digits(mut number: u64) -> Digits {
-    let mut digits = [b'0'; DIGITS];
+pub(crate) fn key_digits(mut number: u64) -> KeyDigits {
+    let mut digits = [b'0'; KEY_DIGITS];
     for digit in digits.iter_mut().rev() {
         *digit += (number % 10) as u8;
         number /= 10;
@@ -30,35 +30,33 @@ pub(crate) fn digits(mut number: u64) -> Digits {
     digits
 }
 
-pub(crate) fn slot(digits: &Digits) -> u16 {
-    let mut name = [0; PREFIX.len() + DIGITS];
-    name[..PREFIX.len()].copy_from_slice(PREFIX.as_bytes());
-    name[PREFIX.len()..].copy_from_slice(digits);
+pub(crate) fn key_slot(digits: &KeyDigits) -> u16 {
+    let mut name = [0; KEY_PREFIX.len() + KEY_DIGITS];
+    name[..KEY_PREFIX.len()].copy_from_slice(KEY_PREFIX.as_bytes());
+    name[KEY_PREFIX.len()..].copy_from_slice(digits);
     slot::of(&name)
 }
 
 pub(crate) fn parse_count(text: &str) -> Result<u64, String> {
-    let is_good = |count: &u64| (1..=COUNT_MAX).contains(count);
-    let bound = || format!("it must be 1 to {}", grouped(COUNT_MAX));
-    units::number(text).and_then(|count| Some(count).filter(is_good).ok_or_else(bound))
+    let is_good = |count: &u64| (1..=KEYS_MAX).contains(count);
+    let bound = || format!("it must be 1 to {}", format_with_commas(KEYS_MAX));
+    units::parse_integer(text).and_then(|count| Some(count).filter(is_good).ok_or_else(bound))
 }
 
 /// For each slot the number of the server that leads it. Changes while it is used.
 #[derive(Debug)]
-pub(crate) struct Leaders(Box<[AtomicU8]>);
+pub(crate) struct SlotLeaders(Box<[AtomicU8]>);
 
-impl Leaders {
+impl SlotLeaders {
     pub(crate) fn new() -> Self {
         Self((0..slot::COUNT).map(|_| AtomicU8::new(0)).collect())
     }
 
-    /// Returns who leads a key.
-    pub(crate) fn of(&self, digits: &Digits) -> usize {
-        self.0[usize::from(slot(digits))].load(Ordering::Relaxed).into()
+    pub(crate) fn leader_of(&self, digits: &KeyDigits) -> usize {
+        self.0[usize::from(key_slot(digits))].load(Ordering::Relaxed).into()
     }
 
-    /// Records who leads these slots.
-    pub(crate) fn set(&self, slots: RangeInclusive<u16>, server: usize) {
+    pub(crate) fn set_leader(&self, slots: RangeInclusive<u16>, server: usize) {
         // Nobody names more servers than this on a command line.
         let server = u8::try_from(server).unwrap_or(u8::MAX);
         for slot in slots {
@@ -69,45 +67,41 @@ impl Leaders {
     }
 }
 
-/// Draws the keys to ask for.
 #[derive(Clone, Debug)]
-pub(crate) enum Keys {
-    /// Each of this many keys is as likely as any other.
+pub(crate) enum KeyGenerator {
+    /// Uniform over this many keys.
     Uniform(u64),
-    /// Some are asked for far more often.
-    Zipf(Zipf),
-    InOrder(InOrder),
+    Zipf(ZipfSampler),
+    Sequential(SequentialKeys),
 }
 
-impl Keys {
+impl KeyGenerator {
     /// Draws a key, or returns `None` when all of them were drawn.
-    fn draw(&mut self, random: &mut SmallRng) -> Option<Digits> {
+    fn draw(&mut self, random: &mut SmallRng) -> Option<KeyDigits> {
         match self {
-            Self::Uniform(count) => Some(digits(random.random_range(0..*count))),
-            Self::Zipf(zipf) => Some(digits(zipf.draw(random))),
-            Self::InOrder(order) => order.next(0, |_| true),
+            Self::Uniform(count) => Some(key_digits(random.random_range(0..*count))),
+            Self::Zipf(zipf) => Some(key_digits(zipf.draw_key(random))),
+            Self::Sequential(order) => order.next_for_node(0, |_| true),
         }
     }
 
-    /// Draws a key and the node that leads it; `node`: any key that this one leads.
-    ///
-    /// A client that sends several requests together sends them to one node. It chooses that node by its
-    /// first key, so each key is asked for as often as if they were sent one by one.
-    fn draw_led(
+    /// Draws a key and the node that leads it; `node`: only keys that this node leads.  A pipelining client sends a
+    /// batch to one node, chosen by its first key, so each key is requested as often as without pipelining.
+    fn draw_with_leader(
         &mut self,
         random: &mut SmallRng,
-        leaders: &Leaders,
+        leaders: &SlotLeaders,
         node: Option<usize>,
-    ) -> Option<(Digits, usize)> {
-        if let Self::InOrder(order) = self {
-            let nodes = node.map_or_else(|| order.by_progress(), |node| vec![node]);
-            return nodes.into_iter().find_map(|node| {
-                Some((order.next(node, |digits| leaders.of(digits) == node)?, node))
-            });
+    ) -> Option<(KeyDigits, usize)> {
+        if let Self::Sequential(order) = self {
+            let nodes = node.map_or_else(|| order.nodes_by_progress(), |node| vec![node]);
+            return nodes
+                .into_iter()
+                .find_map(|node| Some((order.next_for_node(node, |digits| leaders.leader_of(digits) == node)?, node)));
         }
         for _ in 0..DRAWS_MAX {
             let digits = self.draw(random)?;
-            let leader = leaders.of(&digits);
+            let leader = leaders.leader_of(&digits);
             if node.is_none_or(|node| node == leader) {
                 return Some((digits, leader));
             }
@@ -118,46 +112,41 @@ impl Keys {
 
     /// Draws a key and where to send the request for it: to its leader where `leaders` are known, to that
     /// of the keys before it in the same batch, or to `home`.
-    pub(crate) fn next(
+    pub(crate) fn next_key_and_server(
         &mut self,
         random: &mut SmallRng,
-        leaders: Option<&Leaders>,
+        leaders: Option<&SlotLeaders>,
         batch: Option<usize>,
         home: usize,
-    ) -> Option<(Digits, usize)> {
+    ) -> Option<(KeyDigits, usize)> {
         match leaders {
-            Some(leaders) => self.draw_led(random, leaders, batch),
+            Some(leaders) => self.draw_with_leader(random, leaders, batch),
             None => Some((self.draw(random)?, home)),
         }
     }
 }
 
-/// All keys of a range, each of them once, by several threads and to several nodes.
+/// Yields each key of a range once, split over threads and nodes.
 #[derive(Clone, Debug)]
-pub(crate) struct InOrder {
-    /// For each node the key that it is to look at next.
+pub(crate) struct SequentialKeys {
+    /// For each node, the next key to consider.
     next: Vec<u64>,
     end: u64,
     step: u64,
 }
 
-impl InOrder {
+impl SequentialKeys {
     /// Returns the part of `range` that thread number `thread` of `threads` takes.
-    pub(crate) fn new(
-        range: std::ops::Range<u64>,
-        thread: usize,
-        threads: usize,
-        nodes: usize,
-    ) -> Self {
+    pub(crate) fn new(range: std::ops::Range<u64>, thread: usize, threads: usize, nodes: usize) -> Self {
         let first = range.start + thread as u64;
         Self { next: vec![first; nodes.max(1)], end: range.end, step: threads as u64 }
     }
 
-    /// Returns the next key of `node` that is its own.
-    fn next(&mut self, node: usize, is_own: impl Fn(&Digits) -> bool) -> Option<Digits> {
+    /// Returns the next key for `node` that the predicate accepts.
+    fn next_for_node(&mut self, node: usize, is_own: impl Fn(&KeyDigits) -> bool) -> Option<KeyDigits> {
         let next = &mut self.next[node];
         while *next < self.end {
-            let digits = digits(*next);
+            let digits = key_digits(*next);
             *next += self.step;
             if is_own(&digits) {
                 return Some(digits);
@@ -166,8 +155,7 @@ impl InOrder {
         None
     }
 
-    /// Returns the nodes, those first that have looked at the fewest keys.
-    fn by_progress(&self) -> Vec<usize> {
+    fn nodes_by_progress(&self) -> Vec<usize> {
         let mut nodes: Vec<_> = (0..self.next.len()).collect();
         nodes.sort_by_key(|node| self.next[*node]);
         nodes
@@ -180,24 +168,24 @@ impl InOrder {
 /// the inverse of the curve's integral, and its `x` rounded to a rank. That takes no table and, on average,
 /// little more than one draw, whatever the number of keys.
 #[derive(Clone, Debug)]
-pub(crate) struct Zipf {
+pub(crate) struct ZipfSampler {
     count: u64,
     exponent: f64,
     /// The integral where the first rank begins, and where the last one ends.
     area: (f64, f64),
-    /// A point so little before its rank is always below the curve.
-    sure: f64,
+    /// A point within this distance before its rank is always accepted.
+    squeeze: f64,
 }
 
-impl Zipf {
+impl ZipfSampler {
     pub(crate) fn new(count: u64, exponent: f64) -> Self {
-        let mut zipf = Self { count, exponent, area: (0.0, 0.0), sure: 0.0 };
+        let mut zipf = Self { count, exponent, area: (0.0, 0.0), squeeze: 0.0 };
         zipf.area = (zipf.integral(1.5) - 1.0, zipf.integral(count as f64 + 0.5));
-        zipf.sure = 2.0 - zipf.inverse(zipf.integral(2.5) - zipf.curve(2.0));
+        zipf.squeeze = 2.0 - zipf.inverse_integral(zipf.integral(2.5) - zipf.density(2.0));
         zipf
     }
 
-    fn curve(&self, x: f64) -> f64 {
+    fn density(&self, x: f64) -> f64 {
         x.powf(-self.exponent)
     }
 
@@ -207,28 +195,27 @@ impl Zipf {
         if power.abs() < 1e-6 { x.ln() } else { (x.powf(power) - 1.0) / power }
     }
 
-    /// Returns the `x` with this integral.
-    fn inverse(&self, area: f64) -> f64 {
+    fn inverse_integral(&self, area: f64) -> f64 {
         let power = 1.0 - self.exponent;
         if power.abs() < 1e-6 { area.exp() } else { (1.0 + area * power).powf(power.recip()) }
     }
 
-    /// Draws a rank, from 1.
-    fn rank(&self, random: &mut SmallRng) -> u64 {
+    /// Ranks start at 1.
+    fn draw_rank(&self, random: &mut SmallRng) -> u64 {
         let (from, to) = self.area;
         loop {
             let area = from + random.random::<f64>() * (to - from);
-            let x = self.inverse(area);
+            let x = self.inverse_integral(area);
             let rank = x.round().clamp(1.0, self.count as f64);
-            if rank - x <= self.sure || self.integral(rank + 0.5) - self.curve(rank) <= area {
-                return units::whole(rank);
+            if rank - x <= self.squeeze || self.integral(rank + 0.5) - self.density(rank) <= area {
+                return units::round_to_u64(rank);
             }
         }
     }
 
     /// Draws a key. The popular ones are scattered across the key space.
-    fn draw(&self, random: &mut SmallRng) -> u64 {
-        (self.rank(random) - 1) * SCATTER % self.count
+    fn draw_key(&self, random: &mut SmallRng) -> u64 {
+        (self.draw_rank(random) - 1) * SCATTER % self.count
     }
 }
 
@@ -240,24 +227,24 @@ mod tests {
 
     use super::*;
 
-    fn text(digits: Digits) -> String {
+    fn digits_to_string(digits: KeyDigits) -> String {
         String::from_utf8(digits.to_vec()).expect("digits")
     }
 
     #[test]
     fn keys_have_ten_digits_and_the_slots_of_redis() {
-        assert_eq!(text(digits(0)), "0000000000");
-        assert_eq!(text(digits(1_234_567_890)), "1234567890");
-        assert_eq!(slot(&digits(7)), slot::of(b"bench:0000000007"));
+        assert_eq!(digits_to_string(key_digits(0)), "0000000000");
+        assert_eq!(digits_to_string(key_digits(1_234_567_890)), "1234567890");
+        assert_eq!(key_slot(&key_digits(7)), slot::of(b"bench:0000000007"));
     }
 
     #[test]
     fn zipf_rank_frequencies_match_the_distribution() {
         const DRAWS: u32 = 50_000;
         for exponent in [0.5, 0.99, 1.0, 1.5] {
-            let (zipf, mut random) = (Zipf::new(50, exponent), SmallRng::seed_from_u64(1));
+            let (zipf, mut random) = (ZipfSampler::new(50, exponent), SmallRng::seed_from_u64(1));
             let mut seen = BTreeMap::<u64, f64>::new();
-            (0..DRAWS).for_each(|_| *seen.entry(zipf.rank(&mut random)).or_default() += 1.0);
+            (0..DRAWS).for_each(|_| *seen.entry(zipf.draw_rank(&mut random)).or_default() += 1.0);
             let weight = |rank: u64| (rank as f64).powf(-exponent);
             let all: f64 = (1..=50).map(weight).sum();
             for rank in 1..=50 {
@@ -276,27 +263,27 @@ mod tests {
             let keys: BTreeSet<_> = (0..count).map(|rank| rank * SCATTER % count).collect();
             assert_eq!(keys.len() as u64, count);
         }
-        let (zipf, mut random) = (Zipf::new(COUNT_MAX, 0.99), SmallRng::seed_from_u64(1));
-        assert!((0..1_000).all(|_| zipf.draw(&mut random) < COUNT_MAX));
+        let (zipf, mut random) = (ZipfSampler::new(KEYS_MAX, 0.99), SmallRng::seed_from_u64(1));
+        assert!((0..1_000).all(|_| zipf.draw_key(&mut random) < KEYS_MAX));
     }
 
     #[test]
-    fn keys_in_order_come_once_whoever_leads_them() {
-        let leaders = Leaders::new();
-        (0..slot::COUNT).for_each(|slot| leaders.set(slot..=slot, usize::from(slot % 3)));
+    fn sequential_keys_are_drawn_once_across_leaders() {
+        let leaders = SlotLeaders::new();
+        (0..slot::COUNT).for_each(|slot| leaders.set_leader(slot..=slot, usize::from(slot % 3)));
         let (mut random, mut seen) = (SmallRng::seed_from_u64(1), Vec::new());
         for thread in 0..2 {
-            let mut keys = Keys::InOrder(InOrder::new(5..1_000, thread, 2, 3));
-            while let Some((first, node)) = keys.next(&mut random, Some(&leaders), None, 0) {
+            let mut keys = KeyGenerator::Sequential(SequentialKeys::new(5..1_000, thread, 2, 3));
+            while let Some((first, node)) = keys.next_key_and_server(&mut random, Some(&leaders), None, 0) {
                 seen.push(first);
                 // What is sent together goes to one node.
-                if let Some((next, same)) = keys.next(&mut random, Some(&leaders), Some(node), 0) {
-                    assert_eq!((same, leaders.of(&next)), (node, node));
+                if let Some((next, same)) = keys.next_key_and_server(&mut random, Some(&leaders), Some(node), 0) {
+                    assert_eq!((same, leaders.leader_of(&next)), (node, node));
                     seen.push(next);
                 }
             }
         }
         seen.sort_unstable();
-        assert_eq!(seen, (5..1_000).map(digits).collect::<Vec<_>>());
+        assert_eq!(seen, (5..1_000).map(key_digits).collect::<Vec<_>>());
     }
 }

@@ -24,10 +24,10 @@ use clap::{ArgMatches, Args as _, CommandFactory, FromArgMatches, Parser, Subcom
 use serde::Serialize;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
-use steadfast_cli::command::{Globals, tool};
+use steadfast_cli::command::{GlobalOptions, tool};
 use steadfast_cli::exit::Exit;
 use steadfast_cli::launch::ScratchDir;
-use steadfast_cli::output::style::Format;
+use steadfast_cli::output::style::OutputFormat;
 
 mod clock;
 mod compare;
@@ -45,10 +45,10 @@ mod units;
 mod wire;
 
 use error::BenchError;
-use wire::Protocol;
+use wire::LoadProtocol;
 
 /// The exit code after a second Ctrl-C, by shell convention.
-const INTERRUPTED: i32 = 130;
+const EXIT_INTERRUPTED: i32 = 130;
 
 /// What was typed.
 #[derive(Debug, Parser)]
@@ -60,25 +60,25 @@ const INTERRUPTED: i32 = 130;
     long_about = flags::HELP,
     mut_arg("show_curl", |arg| arg.hide(true))
 )]
-struct Args {
+struct BenchCliArgs {
     #[command(flatten)]
-    load: flags::Flags,
+    load: flags::LoadFlags,
 
     #[command(flatten)]
-    globals: Globals,
+    globals: GlobalOptions,
 
     #[command(subcommand)]
-    command: Option<Command>,
+    command: Option<BenchCommand>,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum BenchCommand {
     /// Benchmark servers side by side on this machine
-    #[command(long_about = compare::HELP, after_long_help = compare::help())]
-    Compare(Box<compare::Flags>),
+    #[command(long_about = compare::HELP, after_long_help = compare::long_help())]
+    Compare(Box<compare::CompareFlags>),
     /// Benchmark a cluster as its data grows
     #[command(long_about = grow::HELP)]
-    Grow(Box<grow::Flags>),
+    Grow(Box<grow::GrowFlags>),
     /// Run a program that exits with its parent
     #[command(hide = true)]
     Hold {
@@ -91,61 +91,54 @@ enum Command {
     Scratch { parent: PathBuf },
 }
 
-impl Args {
+impl BenchCliArgs {
     /// Rejects the flags of a plain load before a subcommand.
     fn from_matches(matches: &ArgMatches) -> clap::error::Result<Self> {
         let mut args = Self::from_arg_matches(matches)?;
         let named = matches.value_source("endpoints");
         // The variable has the HTTP addresses of nodes.
         let by_variable = named == Some(ValueSource::EnvVariable);
-        if named == Some(ValueSource::CommandLine)
-            || by_variable && args.load.protocol == Protocol::Http
-        {
+        if named == Some(ValueSource::CommandLine) || by_variable && args.load.protocol == LoadProtocol::Http {
             let named = args.globals.endpoints.iter().flat_map(|list| list.split([',', ' ']));
             args.load.named = named.filter(|it| !it.is_empty()).map(str::to_owned).collect();
         }
         let Some(name) = matches.subcommand_name() else { return Ok(args) };
-        let own = flags::Flags::augment_args(clap::Command::new("bench"));
-        let is_typed = |arg: &&clap::Arg| {
-            matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
-        };
+        let own = flags::LoadFlags::augment_args(clap::Command::new("bench"));
+        let is_typed = |arg: &&clap::Arg| matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine);
         let own: Vec<_> = own.get_arguments().map(clap::Arg::get_id).collect();
         // Only a built command can show its arguments.
         let mut command = Self::command();
         command.build();
         let mut typed = command.get_arguments().filter(|arg| own.contains(&arg.get_id()));
-        let what = typed
-            .find(is_typed)
-            .map(|arg| format!("{arg} does not apply to `{name}`, which has its own flags"));
+        let what = typed.find(is_typed).map(|arg| format!("{arg} does not apply to `{name}`, which has its own flags"));
         drop(typed);
         what.map_or(Ok(args), |what| Err(command.error(ErrorKind::ArgumentConflict, what)))
     }
 
-    /// Does what was asked for. Returns what to exit with.
     fn run(self, stop: &AtomicBool) -> Result<Exit, BenchError> {
         let talk = |text: &str| {
             if !self.globals.quiet {
-                flags::say(&format!("{text}\n"));
+                flags::print_progress(&format!("{text}\n"));
             }
         };
         match self.command {
             None => {
                 let report = self.load.run(&self.globals, stop)?;
-                print(self.globals.output, &report, || report.to_text())?;
-                Ok(exit(report.failed(), report.interrupted))
+                print_result(self.globals.output, &report, || report.to_text())?;
+                Ok(exit_code(report.failed_count(), report.interrupted))
             }
-            Some(Command::Compare(compare)) => {
+            Some(BenchCommand::Compare(compare)) => {
                 let comparison = compare.run(stop, talk)?;
-                print(self.globals.output, &comparison, || comparison.to_text())?;
-                Ok(exit(comparison.failed(), comparison.interrupted))
+                print_result(self.globals.output, &comparison, || comparison.to_text())?;
+                Ok(exit_code(comparison.failed_count(), comparison.interrupted))
             }
-            Some(Command::Grow(grow)) => {
+            Some(BenchCommand::Grow(grow)) => {
                 let growth = grow.run(stop, talk)?;
-                print(self.globals.output, &growth, || growth.to_text())?;
-                Ok(exit(growth.failed(), false))
+                print_result(self.globals.output, &growth, || growth.to_text())?;
+                Ok(exit_code(growth.failed_count(), false))
             }
-            Some(Command::Hold { parent, program }) => Err(servers::hold(parent, &program)),
-            Some(Command::Scratch { parent }) => ScratchDir::hold(&parent, "steadfast-bench")
+            Some(BenchCommand::Hold { parent, program }) => Err(servers::exec_tied_to_parent(parent, &program)),
+            Some(BenchCommand::Scratch { parent }) => ScratchDir::hold_until_stdin_closes(&parent, "steadfast-bench")
                 .map(|()| Exit::Done)
                 .map_err(|error| BenchError::usage(error.to_string(), "choose another directory")),
         }
@@ -153,53 +146,43 @@ impl Args {
 }
 
 /// Returns the exit code: an incomplete measurement must not look like a complete one.
-fn exit(failed: u64, is_cut: bool) -> Exit {
+fn exit_code(failed: u64, is_cut: bool) -> Exit {
     if failed == 0 && !is_cut { Exit::Done } else { Exit::Unexpected }
 }
 
-fn print(
-    format: Format,
+fn print_result(
+    format: OutputFormat,
     result: &impl Serialize,
     text: impl FnOnce() -> String,
 ) -> Result<(), BenchError> {
     let text = match format {
-        Format::Table | Format::Raw => text(),
-        Format::Json => serde_json::to_string_pretty(result).expect("names are texts") + "\n",
+        OutputFormat::Table | OutputFormat::Raw => text(),
+        OutputFormat::Json => serde_json::to_string_pretty(result).expect("names are texts") + "\n",
     };
-    tool::write_stdout(text.as_bytes()).map_err(|error| {
-        BenchError::unexpected(format!("the result cannot be printed: {error}"), "try again")
-    })
+    tool::write_stdout(text.as_bytes())
+        .map_err(|error| BenchError::unexpected(format!("the result cannot be printed: {error}"), "try again"))
 }
 
 /// Returns a flag that the first termination signal sets. A second one exits at once.
 fn stop_on_signals() -> Result<Arc<AtomicBool>, BenchError> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
-        flag::register_conditional_shutdown(signal, INTERRUPTED, Arc::clone(&stop))
+        flag::register_conditional_shutdown(signal, EXIT_INTERRUPTED, Arc::clone(&stop))
             .and_then(|_| flag::register(signal, Arc::clone(&stop)))
-            .map_err(|error| {
-                BenchError::unexpected(
-                    format!("cannot install signal handlers: {error}"),
-                    "try again",
-                )
-            })?;
+            .map_err(|error| BenchError::unexpected(format!("cannot install signal handlers: {error}"), "try again"))?;
     }
     Ok(stop)
 }
 
-/// Runs the program with the arguments of this process.
 pub fn main() -> ExitCode {
-    let matches = tool::parse_or_exit(Args::command());
-    let args = Args::from_matches(&matches).unwrap_or_else(|error| error.exit());
+    let matches = tool::parse_or_exit(BenchCliArgs::command());
+    let args = BenchCliArgs::from_matches(&matches).unwrap_or_else(|error| error.exit());
     // These exec another program, or exit with their parent.
-    let is_helper = matches!(args.command, Some(Command::Hold { .. } | Command::Scratch { .. }));
-    let ended = if is_helper {
-        args.run(&AtomicBool::new(false))
-    } else {
-        stop_on_signals().and_then(|stop| args.run(&stop))
-    };
+    let is_helper = matches!(args.command, Some(BenchCommand::Hold { .. } | BenchCommand::Scratch { .. }));
+    let ended =
+        if is_helper { args.run(&AtomicBool::new(false)) } else { stop_on_signals().and_then(|stop| args.run(&stop)) };
     let exit = ended.unwrap_or_else(|error| {
-        flags::say(&format!("{}\n", error.to_text()));
+        flags::print_progress(&format!("{}\n", error.to_text()));
         error.exit
     });
     exit.into()
@@ -209,31 +192,29 @@ pub fn main() -> ExitCode {
 mod tests {
     use super::*;
 
-    impl Args {
-        /// Reads words, the name of this program first.
-        pub(crate) fn read(
+    impl BenchCliArgs {
+        /// The first argument is the program's name.
+        pub(crate) fn parse_argv(
             words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
         ) -> clap::error::Result<Self> {
-            Self::from_matches(
-                &tool::without_empty_variables(Self::command()).try_get_matches_from(words)?,
-            )
+            Self::from_matches(&tool::ignore_empty_env_vars(Self::command()).try_get_matches_from(words)?)
         }
     }
 
     #[test]
-    fn the_command_line_is_consistent() {
-        Args::command().debug_assert();
+    fn clap_definition_is_valid() {
+        BenchCliArgs::command().debug_assert();
     }
 
     #[test]
-    fn every_example_of_the_help_can_be_typed() {
+    fn help_examples_parse() {
         let helps = [flags::HELP, compare::HELP, grow::HELP].concat();
         let examples = helps.lines().filter_map(|line| line.strip_prefix("  steadfast "));
         let examples: Vec<_> = examples.collect();
         assert!(10 < examples.len(), "{examples:?}");
         for example in examples {
             let words = example.split("   ").next().unwrap_or_default().split(' ');
-            let typed = Args::read(words);
+            let typed = BenchCliArgs::parse_argv(words);
             assert!(typed.is_ok(), "{example}: {}", typed.expect_err("it cannot be typed"));
         }
     }

@@ -16,19 +16,19 @@ use steadfast_cli::api::slot;
 use steadfast_cli::client::tls::Tls;
 
 use crate::error::BenchError;
-use crate::keys::{self, Leaders};
+use crate::keys::{self, SlotLeaders};
 use crate::units;
-use crate::wire::http::{self, OTHER_VALUE};
-use crate::wire::redis::{self, Reply};
-use crate::wire::{Asked, Garbage, Protocol, Shape, Verdict, Wire};
+use crate::wire::http::{self, WRONG_VALUE_KIND};
+use crate::wire::redis::{self, BorrowedRedisReply};
+use crate::wire::{ExpectedResponse, LoadProtocol, MalformedResponse, RequestCodec, RequestOptions, ResponseVerdict};
 
 const SETUP_TIMEOUT: Duration = Duration::from_secs(5);
-const READ_BYTES: usize = 64 << 10;
+const READ_BUFFER_BYTES: usize = 64 << 10;
 
 /// Where requests go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Route {
+pub(crate) enum RoutingMode {
     /// Each client sends all requests to one server; clients are spread over the servers
     Any,
     /// Each request goes to its key's leader, as with a cluster-aware client
@@ -36,63 +36,55 @@ pub(crate) enum Route {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Endpoint {
+pub(crate) struct ServerEndpoint {
     /// `host:port`, as it was typed.
     pub(crate) name: String,
     pub(crate) address: SocketAddr,
     pub(crate) tls: Option<Arc<ClientConfig>>,
 }
 
-/// The servers of a load.
 #[derive(Debug)]
-pub(crate) struct Target {
-    pub(crate) endpoints: Vec<Endpoint>,
-    /// Who leads which slot, if requests go there.
-    pub(crate) leaders: Option<Leaders>,
+pub(crate) struct LoadTarget {
+    pub(crate) endpoints: Vec<ServerEndpoint>,
+    /// `None` unless requests are routed to leaders.
+    pub(crate) leaders: Option<SlotLeaders>,
 }
 
-/// Reads the CAs to trust and the certificate to show.
-pub(crate) fn read_tls(
-    ca: Option<&Path>,
-    cert: Option<&Path>,
-) -> Result<Arc<ClientConfig>, BenchError> {
-    let tls = Tls::read(ca, cert).map_err(|error| {
-        BenchError::usage(error.to_string(), "pass PEM files to --ca and --cert")
-    })?;
+/// Reads the trusted CAs and the client certificate.
+pub(crate) fn load_tls_config(ca: Option<&Path>, cert: Option<&Path>) -> Result<Arc<ClientConfig>, BenchError> {
+    let tls = Tls::read(ca, cert)
+        .map_err(|error| BenchError::usage(error.to_string(), "pass PEM files to --ca and --cert"))?;
     Ok(Arc::new(tls.into_config()))
 }
 
-fn without_scheme(url: &str) -> &str {
+fn strip_scheme(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, rest)| rest)
 }
 
-/// Sends a request, and returns what `parse` finds in the answer.
-fn exchange<T>(
+fn send_and_parse<T>(
     mut stream: impl Read + Write,
     request: &[u8],
-    mut parse: impl FnMut(&[u8]) -> Result<Option<T>, Garbage>,
+    mut parse: impl FnMut(&[u8]) -> Result<Option<T>, MalformedResponse>,
 ) -> Result<T, String> {
     stream.write_all(request).map_err(|error| error.to_string())?;
-    let (mut received, mut buffer) = (Vec::new(), vec![0; READ_BYTES]);
+    let (mut received, mut buffer) = (Vec::new(), vec![0; READ_BUFFER_BYTES]);
     loop {
         match stream.read(&mut buffer).map_err(|error| error.to_string())? {
             0 => return Err("it closed the connection without a response".to_owned()),
             length => received.extend_from_slice(&buffer[..length]),
         }
-        if let Some(answer) = parse(&received).map_err(|Garbage(what)| what)? {
-            return Ok(answer);
+        if let Some(response) = parse(&received).map_err(|MalformedResponse(what)| what)? {
+            return Ok(response);
         }
     }
 }
 
-impl Endpoint {
-    /// Reads `host:port`, with or without a scheme. `http://` turns TLS off.
-    pub(crate) fn new(text: &str, tls: Option<&Arc<ClientConfig>>) -> Result<Self, BenchError> {
-        let name = without_scheme(text.trim()).trim_end_matches('/');
+impl ServerEndpoint {
+    /// Parses `host:port`, with or without a scheme. `http://` turns TLS off.
+    pub(crate) fn parse(text: &str, tls: Option<&Arc<ClientConfig>>) -> Result<Self, BenchError> {
+        let name = strip_scheme(text.trim()).trim_end_matches('/');
         let advice = "give a server as HOST:PORT, such as 127.0.0.1:7301";
-        let unknown = |why: &str| {
-            BenchError::usage(format!("{name:?} is not a server address: {why}"), advice)
-        };
+        let unknown = |why: &str| BenchError::usage(format!("{name:?} is not a server address: {why}"), advice);
         let addresses = name.to_socket_addrs().map_err(|error| unknown(&error.to_string()))?;
         let mut addresses: Vec<_> = addresses.collect();
         // What listens on loopback mostly does so at 127.0.0.1 alone.
@@ -102,44 +94,38 @@ impl Endpoint {
         Ok(Self { name: name.to_owned(), address: *address, tls })
     }
 
-    /// Returns the TLS state of a new connection, if it speaks TLS.
-    pub(crate) fn begin_tls(&self) -> io::Result<Option<ClientConnection>> {
+    /// `None` without TLS.
+    pub(crate) fn new_tls_session(&self) -> io::Result<Option<ClientConnection>> {
         let Some(config) = &self.tls else { return Ok(None) };
         let (host, _port) = self.name.rsplit_once(':').unwrap_or_default();
-        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
-            .map_err(io::Error::other)?;
+        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(io::Error::other)?;
         let mut tls = ClientConnection::new(Arc::clone(config), name).map_err(io::Error::other)?;
         // It holds one batch of requests at most.
         tls.set_buffer_limit(None);
         Ok(Some(tls))
     }
 
-    /// Sends bytes on a connection of its own, and returns what `parse` finds in the answer.
+    /// Sends `request` on a new connection, and parses the response.
     fn round_trip<T>(
         &self,
         request: &[u8],
-        parse: impl FnMut(&[u8]) -> Result<Option<T>, Garbage>,
+        parse: impl FnMut(&[u8]) -> Result<Option<T>, MalformedResponse>,
     ) -> Result<T, String> {
         let stream = TcpStream::connect_timeout(&self.address, SETUP_TIMEOUT)
             .and_then(|stream| stream.set_read_timeout(Some(SETUP_TIMEOUT)).map(|()| stream))
             .map_err(|error| error.to_string())?;
-        match self.begin_tls().map_err(|error| error.to_string())? {
-            Some(tls) => exchange(StreamOwned::new(tls, stream), request, parse),
-            None => exchange(stream, request, parse),
+        match self.new_tls_session().map_err(|error| error.to_string())? {
+            Some(tls) => send_and_parse(StreamOwned::new(tls, stream), request, parse),
+            None => send_and_parse(stream, request, parse),
         }
     }
 
-    /// Sends an HTTP request and returns the body of its answer, which must be a 200.
-    pub(crate) fn ask(
-        &self,
-        target: &str,
-        token: Option<&str>,
-        body: &str,
-    ) -> Result<Vec<u8>, String> {
+    /// Returns the body of the response, which must be a 200.
+    pub(crate) fn http_request(&self, target: &str, token: Option<&str>, body: &str) -> Result<Vec<u8>, String> {
         let method = if body.is_empty() { "GET" } else { "POST" };
-        let request = http::head(method, target, &self.name, token, body.len()) + body;
+        let request = http::format_request_head(method, target, &self.name, token, body.len()) + body;
         let (status, body) = self.round_trip(request.as_bytes(), |bytes| {
-            Ok(http::response(bytes)?.map(|it| (it.status, it.body.into_owned())))
+            Ok(http::parse_response(bytes)?.map(|it| (it.status, it.body.into_owned())))
         })?;
         if status == 200 {
             return Ok(body);
@@ -148,142 +134,134 @@ impl Endpoint {
         Err(format!("{target} returned {status}: {start}"))
     }
 
-    fn ask_json<T: DeserializeOwned>(
+    fn http_request_json<T: DeserializeOwned>(
         &self,
         target: &str,
         token: Option<&str>,
         body: &str,
     ) -> Result<T, String> {
-        let answer = self.ask(target, token, body)?;
-        serde_json::from_slice(&answer).map_err(|error| format!("{target}: {error}"))
+        let response = self.http_request(target, token, body)?;
+        serde_json::from_slice(&response).map_err(|error| format!("{target}: {error}"))
     }
 
-    /// Sends a command in the Redis protocol, and returns the text that answers it.
-    pub(crate) fn ask_redis(&self, words: &[&[u8]]) -> Result<String, String> {
-        self.round_trip(&redis::command(words), |bytes| {
-            let Some((reply, _)) = redis::reply(bytes, 0)? else { return Ok(None) };
+    /// Returns the text of the reply.
+    pub(crate) fn redis_command(&self, words: &[&[u8]]) -> Result<String, String> {
+        self.round_trip(&redis::encode_command(words), |bytes| {
+            let Some((reply, _)) = redis::parse_reply(bytes, 0)? else { return Ok(None) };
             match reply {
-                Reply::Bulk(Some(text)) | Reply::Simple(text) => {
+                BorrowedRedisReply::Bulk(Some(text)) | BorrowedRedisReply::Simple(text) => {
                     Ok(Some(String::from_utf8_lossy(text).into_owned()))
                 }
-                Reply::Error(text) => Err(Garbage(String::from_utf8_lossy(text).into_owned())),
-                Reply::Bulk(None) | Reply::Number(_) | Reply::List(_) => {
-                    Err(Garbage("the response is not text".to_owned()))
+                BorrowedRedisReply::Error(text) => Err(MalformedResponse(String::from_utf8_lossy(text).into_owned())),
+                BorrowedRedisReply::Bulk(None) | BorrowedRedisReply::Integer(_) | BorrowedRedisReply::Array(_) => {
+                    Err(MalformedResponse("the response is not text".to_owned()))
                 }
             }
         })
     }
 
-    /// Reads a key, to see whether the server speaks the protocol and answers this client.
-    fn check(&self, shape: &Shape, route: Route) -> Result<(), String> {
-        let wire = Wire::new(shape, &self.name);
+    /// Reads a key, to check that the server speaks the protocol and accepts this client.
+    fn probe(&self, shape: &RequestOptions, route: RoutingMode) -> Result<(), String> {
+        let wire = RequestCodec::new(shape, &self.name);
         let mut request = wire.greeting.clone();
-        let key = keys::digits(0);
-        wire.ask(&mut request, &key, false);
-        let mut expected = vec![Asked::Read(key)];
+        let key = keys::key_digits(0);
+        wire.encode_request(&mut request, &key, false);
+        let mut expected = vec![ExpectedResponse::Read(key)];
         if !wire.greeting.is_empty() {
-            expected.push(Asked::Greeting);
+            expected.push(ExpectedResponse::Greeting);
         }
         let verdict = self.round_trip(&request, |mut bytes| {
             for (left, asked) in expected.iter().enumerate().rev() {
-                let Some(answer) = wire.answer(bytes, *asked)? else { return Ok(None) };
-                let is_refused = matches!(&answer.verdict, Verdict::Wrong(_));
+                let Some(response) = wire.check_response(bytes, *asked)? else { return Ok(None) };
+                let is_refused = matches!(&response.verdict, ResponseVerdict::Failed(_));
                 if left == 0 || is_refused {
-                    return Ok(Some(answer.verdict));
+                    return Ok(Some(response.verdict));
                 }
-                bytes = &bytes[answer.length..];
+                bytes = &bytes[response.total_bytes..];
             }
             Ok(None)
         })?;
         match verdict {
-            Verdict::Right | Verdict::Absent => Ok(()),
+            ResponseVerdict::Correct | ResponseVerdict::Miss => Ok(()),
             // What an earlier load has left there may be of another size.
-            Verdict::Wrong(wrong) if wrong.kind == OTHER_VALUE => Ok(()),
+            ResponseVerdict::Failed(wrong) if wrong.kind == WRONG_VALUE_KIND => Ok(()),
             // Another one leads the key, and will be asked for it.
-            Verdict::Wrong(wrong) if wrong.kind == "MOVED" && route == Route::Leader => Ok(()),
-            Verdict::Wrong(wrong) => Err(format!("{}: {}", wrong.kind, wrong.example)),
+            ResponseVerdict::Failed(wrong) if wrong.kind == "MOVED" && route == RoutingMode::Leader => Ok(()),
+            ResponseVerdict::Failed(wrong) => Err(format!("{}: {}", wrong.kind, wrong.example)),
         }
     }
 }
 
-impl Target {
-    /// Finds the servers of a load: those that were `typed`, of which each must answer, or those of
-    /// `defaults` that do.
-    pub(crate) fn find(
+impl LoadTarget {
+    /// Uses the endpoints in `typed`, which must all respond, or else those of `defaults` that do.
+    pub(crate) fn discover(
         typed: &[String],
         defaults: &[&str],
         tls: Option<&Arc<ClientConfig>>,
-        route: Route,
-        shape: &Shape,
+        route: RoutingMode,
+        shape: &RequestOptions,
     ) -> Result<Self, BenchError> {
         let mut endpoints = Vec::new();
         let mut why = String::new();
         let names = typed.iter().map(String::as_str);
-        let names: Vec<_> = if typed.is_empty() {
-            defaults.iter().map(|it| without_scheme(it)).collect()
-        } else {
-            names.collect()
-        };
+        let names: Vec<_> =
+            if typed.is_empty() { defaults.iter().map(|it| strip_scheme(it)).collect() } else { names.collect() };
         for name in names {
-            let endpoint = Endpoint::new(name, tls)?;
-            match endpoint.check(shape, route) {
+            let endpoint = ServerEndpoint::parse(name, tls)?;
+            match endpoint.probe(shape, route) {
                 Ok(()) => endpoints.push(endpoint),
                 Err(error) if typed.is_empty() => why = format!("{name}: {error}"),
-                Err(error) => return Err(silent(name, &error)),
+                Err(error) => return Err(unresponsive_error(name, &error)),
             }
         }
         if endpoints.is_empty() {
-            return Err(silent("the cluster", &why));
+            return Err(unresponsive_error("the cluster", &why));
         }
-        Self::routed(endpoints, route, shape)
+        Self::with_routing(endpoints, route, shape)
     }
 
-    /// Returns these servers, and who leads what if `route` wants that.
-    pub(crate) fn routed(
-        endpoints: Vec<Endpoint>,
-        route: Route,
-        shape: &Shape,
+    /// Fetches the leaders if `route` needs them.
+    pub(crate) fn with_routing(
+        endpoints: Vec<ServerEndpoint>,
+        route: RoutingMode,
+        shape: &RequestOptions,
     ) -> Result<Self, BenchError> {
-        if route == Route::Any {
+        if route == RoutingMode::Any {
             return Ok(Self { endpoints, leaders: None });
         }
-        let led = ask_leaders(&endpoints, shape).map_err(|why| {
+        let led = fetch_leaders(&endpoints, shape).map_err(|why| {
             let names: Vec<_> = endpoints.iter().map(|it| it.name.as_str()).collect();
             let what =
-                format!("{} did not report the leaders: {}", names.join(", "), units::shown(&why));
-            BenchError::unavailable(
-                what,
-                "check that the cluster is healthy, or omit --route leader",
-            )
+                format!("{} did not report the leaders: {}", names.join(", "), units::sanitize_for_terminal(&why));
+            BenchError::unavailable(what, "check that the cluster is healthy, or omit --route leader")
         })?;
         let names: BTreeSet<_> = led.iter().map(|(_, name)| name).collect();
         let leading: Result<_, _> =
-            names.into_iter().map(|name| Endpoint::new(name, endpoints[0].tls.as_ref())).collect();
-        let target = Self { endpoints: leading?, leaders: Some(Leaders::new()) };
-        target.note(led);
+            names.into_iter().map(|name| ServerEndpoint::parse(name, endpoints[0].tls.as_ref())).collect();
+        let target = Self { endpoints: leading?, leaders: Some(SlotLeaders::new()) };
+        target.update_leaders(led);
         Ok(target)
     }
 
     /// Refreshes the leaders, if routing. Unknown ones are kept until the next refresh.
-    pub(crate) fn refresh(&self, shape: &Shape) {
+    pub(crate) fn refresh_leaders(&self, shape: &RequestOptions) {
         if self.leaders.is_some() {
-            self.note(ask_leaders(&self.endpoints, shape).unwrap_or_default());
+            self.update_leaders(fetch_leaders(&self.endpoints, shape).unwrap_or_default());
         }
     }
 
-    /// Records who leads what, of the servers to which there are connections.
-    fn note(&self, led: Led) {
+    /// Ignores leaders that are not among the endpoints.
+    fn update_leaders(&self, led: LeaderRanges) {
         let Some(leaders) = &self.leaders else { return };
         for (slots, name) in led {
             if let Some(server) = self.endpoints.iter().position(|it| it.name == name) {
-                leaders.set(slots, server);
+                leaders.set_leader(slots, server);
             }
         }
     }
 }
 
-/// The error for a server that does not respond properly.
-fn silent(who: &str, why: &str) -> BenchError {
+fn unresponsive_error(who: &str, why: &str) -> BenchError {
     let wants_token = ["401", "NOAUTH", "WRONGPASS"].iter().any(|word| why.contains(word));
     let next = if wants_token {
         "pass the cluster token with --token-file FILE"
@@ -295,33 +273,31 @@ fn silent(who: &str, why: &str) -> BenchError {
     } else {
         "start a cluster with `steadfast dev`, or set --endpoint HOST:PORT"
     };
-    BenchError::unavailable(format!("{who} does not respond: {}", units::shown(why)), next)
+    BenchError::unavailable(format!("{who} does not respond: {}", units::sanitize_for_terminal(why)), next)
 }
 
 /// Slots, and the name of the server that leads them.
-type Led = Vec<(RangeInclusive<u16>, String)>;
+type LeaderRanges = Vec<(RangeInclusive<u16>, String)>;
 
-fn ask_leaders(endpoints: &[Endpoint], shape: &Shape) -> Result<Led, String> {
+fn fetch_leaders(endpoints: &[ServerEndpoint], shape: &RequestOptions) -> Result<LeaderRanges, String> {
     let token = shape.token.as_deref();
     match shape.protocol {
-        Protocol::Http => steadfast_leaders(endpoints, token),
-        Protocol::Etcd => Ok(vec![(0..=slot::COUNT - 1, etcd_leader(endpoints, token)?)]),
-        Protocol::Redis => redis_leaders(endpoints, token),
+        LoadProtocol::Http => fetch_steadfast_leaders(endpoints, token),
+        LoadProtocol::Etcd => Ok(vec![(0..=slot::COUNT - 1, fetch_etcd_leader(endpoints, token)?)]),
+        LoadProtocol::Redis => fetch_redis_leaders(endpoints, token),
     }
 }
 
-/// Asks nodes of ours. One that has no replica of a shard does not know its leader, so others are asked, too.
-fn steadfast_leaders(endpoints: &[Endpoint], token: Option<&str>) -> Result<Led, String> {
+/// A node without a replica of a shard does not know its leader, so others are asked, too.
+fn fetch_steadfast_leaders(endpoints: &[ServerEndpoint], token: Option<&str>) -> Result<LeaderRanges, String> {
     let mut routings: Vec<Routing> = Vec::new();
     let mut why = "no server was contacted".to_owned();
     for endpoint in endpoints {
-        match endpoint.ask_json("/v1/routing", token, "") {
+        match endpoint.http_request_json("/v1/routing", token, "") {
             Ok(routing) => routings.push(routing),
             Err(error) => why = error,
         }
-        let knows = |id| {
-            routings.iter().any(|it| it.shards.iter().any(|s| s.id == id && s.leader.is_some()))
-        };
+        let knows = |id| routings.iter().any(|it| it.shards.iter().any(|s| s.id == id && s.leader.is_some()));
         if routings.last().is_some_and(|last| last.shards.iter().all(|shard| knows(shard.id))) {
             break;
         }
@@ -334,16 +310,16 @@ fn steadfast_leaders(endpoints: &[Endpoint], token: Option<&str>) -> Result<Led,
         let leader = leader.ok_or_else(|| format!("shard s{} has no leader", shard.id))?;
         let node = last.nodes.iter().find(|node| node.id == leader);
         let node = node.ok_or_else(|| format!("node {leader} has no address"))?;
-        let name = without_scheme(&node.http);
+        let name = strip_scheme(&node.http);
         led.extend(shard.slots.iter().map(|(first, last)| (*first..=*last, name.to_owned())));
     }
     if led.is_empty() { Err("the cluster has no shards yet".to_owned()) } else { Ok(led) }
 }
 
-fn etcd_leader(endpoints: &[Endpoint], token: Option<&str>) -> Result<String, String> {
+fn fetch_etcd_leader(endpoints: &[ServerEndpoint], token: Option<&str>) -> Result<String, String> {
     let mut why = "none of them is the leader; list all members".to_owned();
     for endpoint in endpoints {
-        match endpoint.ask_json::<serde_json::Value>("/v3/maintenance/status", token, "{}") {
+        match endpoint.http_request_json::<serde_json::Value>("/v3/maintenance/status", token, "{}") {
             Ok(status) if status["leader"] == status["header"]["member_id"] => {
                 return Ok(endpoint.name.clone());
             }
@@ -354,19 +330,18 @@ fn etcd_leader(endpoints: &[Endpoint], token: Option<&str>) -> Result<String, St
     Err(why)
 }
 
-/// Asks servers that speak the protocol of Redis Cluster.
-fn redis_leaders(endpoints: &[Endpoint], token: Option<&str>) -> Result<Led, String> {
-    let mut request = token.map(|it| redis::command(&[b"AUTH", it.as_bytes()])).unwrap_or_default();
-    request.extend_from_slice(&redis::command(&[b"CLUSTER", b"SLOTS"]));
+fn fetch_redis_leaders(endpoints: &[ServerEndpoint], token: Option<&str>) -> Result<LeaderRanges, String> {
+    let mut request = token.map(|it| redis::encode_command(&[b"AUTH", it.as_bytes()])).unwrap_or_default();
+    request.extend_from_slice(&redis::encode_command(&[b"CLUSTER", b"SLOTS"]));
     let mut why = "no server was contacted".to_owned();
     for endpoint in endpoints {
         let led = endpoint.round_trip(&request, |mut bytes| {
             if token.is_some() {
-                let Some((_, length)) = redis::reply(bytes, 0)? else { return Ok(None) };
+                let Some((_, length)) = redis::parse_reply(bytes, 0)? else { return Ok(None) };
                 bytes = &bytes[length..];
             }
-            let Some((reply, _)) = redis::reply(bytes, 0)? else { return Ok(None) };
-            slots_of(&reply, endpoint).map(Some).map_err(Garbage)
+            let Some((reply, _)) = redis::parse_reply(bytes, 0)? else { return Ok(None) };
+            parse_cluster_slots(&reply, endpoint).map(Some).map_err(MalformedResponse)
         });
         match led {
             Ok(led) => return Ok(led),
@@ -376,26 +351,30 @@ fn redis_leaders(endpoints: &[Endpoint], token: Option<&str>) -> Result<Led, Str
     Err(why)
 }
 
-/// Reads the answer to `CLUSTER SLOTS` of `asked`.
-fn slots_of(reply: &Reply<'_>, asked: &Endpoint) -> Result<Led, String> {
-    let Reply::List(ranges) = reply else {
-        let Reply::Error(text) = reply else { return Err("no list of slots".to_owned()) };
+fn parse_cluster_slots(reply: &BorrowedRedisReply<'_>, asked: &ServerEndpoint) -> Result<LeaderRanges, String> {
+    let BorrowedRedisReply::Array(ranges) = reply else {
+        let BorrowedRedisReply::Error(text) = reply else { return Err("no list of slots".to_owned()) };
         return Err(String::from_utf8_lossy(text).into_owned());
     };
-    let read = |range: &Reply<'_>| {
-        let Reply::List(range) = range else { return None };
-        let [Reply::Number(first), Reply::Number(last), Reply::List(leader), ..] = &range[..]
+    let read = |range: &BorrowedRedisReply<'_>| {
+        let BorrowedRedisReply::Array(range) = range else { return None };
+        let [
+            BorrowedRedisReply::Integer(first),
+            BorrowedRedisReply::Integer(last),
+            BorrowedRedisReply::Array(leader),
+            ..,
+        ] = &range[..]
         else {
             return None;
         };
-        let [Reply::Bulk(host), Reply::Number(port), ..] = &leader[..] else { return None };
+        let [BorrowedRedisReply::Bulk(host), BorrowedRedisReply::Integer(port), ..] = &leader[..] else { return None };
         let slots = u16::try_from(*first).ok()?..=u16::try_from(*last).ok()?;
         // Without a name it is the one that was asked.
         let host = host.filter(|host| !host.is_empty()).map(String::from_utf8_lossy);
         let host = host.map_or_else(|| asked.address.ip().to_string(), |host| host.into_owned());
         Some((slots, format!("{host}:{port}")))
     };
-    let led: Option<Led> = ranges.iter().map(read).collect();
+    let led: Option<LeaderRanges> = ranges.iter().map(read).collect();
     led.filter(|led| !led.is_empty()).ok_or_else(|| "no slot has a leader".to_owned())
 }
 
@@ -404,27 +383,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_are_named_as_people_do() {
-        let endpoint = Endpoint::new(" http://127.0.0.1:7301/ ", None).expect("good");
+    fn endpoints_parse_with_or_without_scheme() {
+        let endpoint = ServerEndpoint::parse(" http://127.0.0.1:7301/ ", None).expect("good");
         assert_eq!(endpoint.name, "127.0.0.1:7301");
         for bad in ["", "127.0.0.1", "127.0.0.1:99999", "a b:1"] {
-            let error = Endpoint::new(bad, None).expect_err(bad).to_text();
+            let error = ServerEndpoint::parse(bad, None).expect_err(bad).to_text();
             assert!(error.contains("HOST:PORT"), "{error}");
         }
     }
 
     #[test]
     fn leaders_are_read_from_cluster_slots() {
-        let asked = Endpoint::new("127.0.0.1:7601", None).expect("good");
-        let answer = b"*2\r\n*4\r\n:0\r\n:99\r\n*3\r\n$9\r\n127.0.0.2\r\n:7602\r\n$1\r\na\r\n*3\r\n$1\r\nb\r\n:1\r\n$1\r\nb\r\n\
+        let asked = ServerEndpoint::parse("127.0.0.1:7601", None).expect("good");
+        let answer =
+            b"*2\r\n*4\r\n:0\r\n:99\r\n*3\r\n$9\r\n127.0.0.2\r\n:7602\r\n$1\r\na\r\n*3\r\n$1\r\nb\r\n:1\r\n$1\r\nb\r\n\
             *3\r\n:100\r\n:16383\r\n*2\r\n$0\r\n\r\n:7601\r\n";
-        let (reply, length) = redis::reply(answer, 0).expect("replies").expect("whole");
+        let (reply, length) = redis::parse_reply(answer, 0).expect("replies").expect("whole");
         assert_eq!(length, answer.len());
-        let led = slots_of(&reply, &asked).expect("slots");
-        let expected =
-            [(0..=99, "127.0.0.2:7602".to_owned()), (100..=16_383, "127.0.0.1:7601".to_owned())];
+        let led = parse_cluster_slots(&reply, &asked).expect("slots");
+        let expected = [(0..=99, "127.0.0.2:7602".to_owned()), (100..=16_383, "127.0.0.1:7601".to_owned())];
         assert_eq!(led, expected);
-        assert!(slots_of(&Reply::Error(b"ERR no cluster"), &asked).is_err());
-        assert!(slots_of(&Reply::List(vec![Reply::Number(1)]), &asked).is_err());
+        assert!(parse_cluster_slots(&BorrowedRedisReply::Error(b"ERR no cluster"), &asked).is_err());
+        assert!(parse_cluster_slots(&BorrowedRedisReply::Array(vec![BorrowedRedisReply::Integer(1)]), &asked).is_err());
     }
 }

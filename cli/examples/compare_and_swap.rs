@@ -51,9 +51,7 @@ async fn try_to_add(client: &Client, key: &[u8], item: &str) -> Result<String, C
 fn may_be_repeated(error: &ClientError) -> bool {
     match error {
         ClientError::Problem { problem, .. } => {
-            problem.code == code::PRECONDITION_FAILED
-                || problem.outcome == Outcome::Unknown
-                || problem.status == 503
+            problem.code == code::PRECONDITION_FAILED || problem.outcome == Outcome::Unknown || problem.status == 503
         }
         ClientError::NoAnswer { .. } | ClientError::Unreachable { .. } => true,
         ClientError::BadEndpoint { .. } | ClientError::Strange { .. } => false,

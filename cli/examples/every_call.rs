@@ -57,11 +57,7 @@ pub(crate) async fn keys(client: &Client) -> Result<(), Error> {
 /// Many keys at once.
 pub(crate) async fn many(client: &Client) -> Result<(), Error> {
     // All or nothing, where all keys have the same {tag}.
-    let absent = TxnCondition {
-        key: Some("{every}from".to_owned()),
-        exists: Some(false),
-        ..TxnCondition::default()
-    };
+    let absent = TxnCondition { key: Some("{every}from".to_owned()), exists: Some(false), ..TxnCondition::default() };
     let both = vec![Op::put(b"{every}from", b"10", None), Op::incr(b"{every}to", 10)];
     let request = TxnRequest { conditions: vec![absent], then: both, otherwise: vec![] };
     println!("there was none: {}", client.txn(&request).await?.answer.succeeded);
@@ -101,11 +97,7 @@ pub(crate) async fn many(client: &Client) -> Result<(), Error> {
 pub(crate) async fn cluster(client: &Client) -> Result<(), Error> {
     let endpoint = &client.endpoints()[0];
     let view = client.view(endpoint).await?;
-    println!(
-        "cluster {:?}, version {}",
-        client.cluster_id().await?,
-        client.version().await?.version
-    );
+    println!("cluster {:?}, version {}", client.cluster_id().await?, client.version().await?.version);
     for warning in client.warnings().await? {
         println!("{}; {}", warning.what, warning.next);
     }

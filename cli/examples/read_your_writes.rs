@@ -22,13 +22,8 @@ use steadfast_cli::client::{Client, ClientError, ENDPOINTS_DEFAULT};
 pub(crate) struct Session(Vec<(u16, Facts)>);
 
 impl Session {
-    /// Stores a value, and remembers how far its shard was.
-    pub(crate) async fn put(
-        &mut self,
-        client: &Client,
-        key: &[u8],
-        value: Bytes,
-    ) -> Result<(), ClientError> {
+    /// Stores a value, and remembers its shard's position.
+    pub(crate) async fn put(&mut self, client: &Client, key: &[u8], value: Bytes) -> Result<(), ClientError> {
         let facts = client.put(key, value, None, &Condition::Always).await?.facts;
         let slot = slot::of(key);
         self.0.retain(|(known, _)| *known != slot);
@@ -37,11 +32,7 @@ impl Session {
     }
 
     /// Reads a value that is at least as new as this client's own writes.
-    pub(crate) async fn get(
-        &self,
-        client: &Client,
-        key: &[u8],
-    ) -> Result<Option<Bytes>, ClientError> {
+    pub(crate) async fn get(&self, client: &Client, key: &[u8]) -> Result<Option<Bytes>, ClientError> {
         let written = self.0.iter().find(|(slot, _)| *slot == slot::of(key));
         let min_revision = written.map(|(_, known)| known.applied);
         let stale = Consistency::Stale { max_staleness_ms: Some(1_000), min_revision };

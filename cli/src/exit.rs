@@ -52,9 +52,7 @@ impl Exit {
             (Outcome::Unknown, _) => Self::OutcomeUnknown,
             (_, 404) if code::NOT_FOUND.contains(&problem.code.as_str()) => Self::NotFound,
             (_, 412) => Self::PreconditionFailed,
-            (_, 409) if code::UNCOUNTED.contains(&problem.code.as_str()) => {
-                Self::PreconditionFailed
-            }
+            (_, 409) if code::UNCOUNTED.contains(&problem.code.as_str()) => Self::PreconditionFailed,
             (_, 401 | 403) => Self::NotAuthorised,
             (_, 409) => Self::Refused,
             (_, 408 | 429 | 503 | 504 | 507) => Self::Unavailable,
@@ -76,7 +74,7 @@ mod tests {
     use crate::api::problem::Retry;
 
     #[track_caller]
-    fn check(status: u16, code: &str, outcome: Outcome, expected: Exit) {
+    fn assert_exit_code(status: u16, code: &str, outcome: Outcome, expected: Exit) {
         let problem = Problem {
             code: code.to_owned(),
             title: String::new(),
@@ -92,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn the_document_has_every_exit_code() {
+    fn docs_list_every_exit_code() {
         let document = include_str!("../../docs/reference/cli.md");
         let rows = document.split("## Exit codes").nth(1).expect("it has them").lines();
         let rows = rows.filter_map(|row| row.strip_prefix("| ")?.split(' ').next());
@@ -105,28 +103,28 @@ mod tests {
     }
 
     #[test]
-    fn problems_have_exit_codes() {
-        check(404, code::KEY_NOT_FOUND, Outcome::NotApplied, Exit::NotFound);
-        check(404, code::NO_SUCH_SHARD, Outcome::NotApplied, Exit::NotFound);
-        check(404, code::NO_SUCH_NODE, Outcome::NotApplied, Exit::NotFound);
-        check(404, "no-such-route", Outcome::NotApplied, Exit::Usage);
-        check(400, "bad-ttl", Outcome::NotApplied, Exit::Usage);
-        check(413, "value-too-large", Outcome::NotApplied, Exit::Usage);
-        check(403, "foreign-origin", Outcome::NotApplied, Exit::NotAuthorised);
+    fn problem_responses_map_to_exit_codes() {
+        assert_exit_code(404, code::KEY_NOT_FOUND, Outcome::NotApplied, Exit::NotFound);
+        assert_exit_code(404, code::NO_SUCH_SHARD, Outcome::NotApplied, Exit::NotFound);
+        assert_exit_code(404, code::NO_SUCH_NODE, Outcome::NotApplied, Exit::NotFound);
+        assert_exit_code(404, "no-such-route", Outcome::NotApplied, Exit::Usage);
+        assert_exit_code(400, "bad-ttl", Outcome::NotApplied, Exit::Usage);
+        assert_exit_code(413, "value-too-large", Outcome::NotApplied, Exit::Usage);
+        assert_exit_code(403, "foreign-origin", Outcome::NotApplied, Exit::NotAuthorised);
         for uncounted in code::UNCOUNTED {
-            check(409, uncounted, Outcome::NotApplied, Exit::PreconditionFailed);
+            assert_exit_code(409, uncounted, Outcome::NotApplied, Exit::PreconditionFailed);
         }
-        check(409, "init-conflict", Outcome::NotApplied, Exit::Refused);
-        check(412, code::PRECONDITION_FAILED, Outcome::NotApplied, Exit::PreconditionFailed);
-        check(503, "no-leader", Outcome::NotApplied, Exit::Unavailable);
-        check(507, "disk-full", Outcome::NotApplied, Exit::Unavailable);
-        check(504, code::OUTCOME_UNKNOWN, Outcome::Unknown, Exit::OutcomeUnknown);
-        check(500, "internal", Outcome::Unknown, Exit::OutcomeUnknown);
-        check(500, "internal", Outcome::NotApplied, Exit::Unexpected);
+        assert_exit_code(409, "init-conflict", Outcome::NotApplied, Exit::Refused);
+        assert_exit_code(412, code::PRECONDITION_FAILED, Outcome::NotApplied, Exit::PreconditionFailed);
+        assert_exit_code(503, "no-leader", Outcome::NotApplied, Exit::Unavailable);
+        assert_exit_code(507, "disk-full", Outcome::NotApplied, Exit::Unavailable);
+        assert_exit_code(504, code::OUTCOME_UNKNOWN, Outcome::Unknown, Exit::OutcomeUnknown);
+        assert_exit_code(500, "internal", Outcome::Unknown, Exit::OutcomeUnknown);
+        assert_exit_code(500, "internal", Outcome::NotApplied, Exit::Unexpected);
     }
 
     #[test]
-    fn numbers_are_those_of_the_contract() {
+    fn exit_code_numbers_are_stable() {
         let codes = [
             (Exit::Done, 0),
             (Exit::Unexpected, 1),

@@ -11,7 +11,9 @@
 //! disagree. Beside them, for the tools: `launch` runs servers on this machine, and `html` draws
 //! reports.
 
+#[warn(missing_docs)]
 pub mod api;
+#[warn(missing_docs)]
 pub mod client;
 #[cfg(feature = "commands")]
 pub mod command;

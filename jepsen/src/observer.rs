@@ -11,33 +11,30 @@ use steadfast_cli::client::{Client, ClientError};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use crate::history::{Recorder, Replica};
-use crate::workload::{self, Machine};
+use crate::history::{HistoryRecorder, ReplicaHashReport};
+use crate::workload::{self, TestMachine};
 
 const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
-const IDENTITY_INTERVAL: Duration = Duration::from_millis(300);
+const IDENTITY_POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Debug)]
-pub(crate) struct Observer {
+pub(crate) struct ClusterObserver {
     client: Client,
 }
 
-/// A node and the endpoint that it answered at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Located {
+pub(crate) struct NodeAtEndpoint {
     pub(crate) node: u32,
-    /// The place of its endpoint among those that were asked, from 0.
-    pub(crate) place: usize,
+    pub(crate) endpoint_index: usize,
 }
 
-impl Observer {
-    /// Returns one that asks at these endpoints, with this token.
+impl ClusterObserver {
     pub(crate) fn new(endpoints: &[String], token: Option<&Token>) -> Result<Self, ClientError> {
-        Ok(Self { client: workload::client(endpoints, Some(VIEW_TIMEOUT), token)? })
+        Ok(Self { client: workload::build_client(endpoints, Some(VIEW_TIMEOUT), token)? })
     }
 
-    /// Returns what each node says that answers, with the place of its endpoint, in their order.
-    async fn views(&self) -> Vec<(usize, ClusterView)> {
+    /// Returns the views of the nodes that respond, each with the index of its endpoint, in order.
+    async fn fetch_views(&self) -> Vec<(usize, ClusterView)> {
         // Concurrently: the nemesis is on a schedule and cannot wait for each dead node.
         let mut asked = JoinSet::new();
         for (place, endpoint) in self.client.endpoints().iter().cloned().enumerate() {
@@ -55,46 +52,46 @@ impl Observer {
 
     /// Learns which node runs on which machine. `machines` is in endpoint order; an unresponsive
     /// one keeps its last id.
-    pub(crate) async fn learn_nodes(&self, machines: &[Machine]) {
-        for (place, view) in self.views().await {
-            machines[place].set_node(view.node.filter(|_| view.cluster.is_some()));
+    pub(crate) async fn refresh_node_ids(&self, machines: &[TestMachine]) {
+        for (place, view) in self.fetch_views().await {
+            machines[place].set_node_id(view.node.filter(|_| view.cluster.is_some()));
         }
     }
 
-    /// Does so again and again, until dropped.
-    pub(crate) async fn watch_nodes(&self, machines: &[Machine]) -> Infallible {
+    /// Runs until dropped.
+    pub(crate) async fn poll_node_ids(&self, machines: &[TestMachine]) -> Infallible {
         loop {
-            tokio::time::sleep(IDENTITY_INTERVAL).await;
-            self.learn_nodes(machines).await;
+            tokio::time::sleep(IDENTITY_POLL_INTERVAL).await;
+            self.refresh_node_ids(machines).await;
         }
     }
 
     /// Returns the node that leads a shard: of several that say so the one in the highest term.
-    pub(crate) async fn leader(&self, shard: u32) -> Option<Located> {
-        self.find(shard, Role::Leader).await
+    pub(crate) async fn find_leader(&self, shard: u32) -> Option<NodeAtEndpoint> {
+        self.find_by_role(shard, Role::Leader).await
     }
 
     /// Returns a node that follows whoever leads a shard, as far as nodes know, in the highest term.
-    pub(crate) async fn follower(&self, shard: u32) -> Option<Located> {
-        self.find(shard, Role::Follower).await
+    pub(crate) async fn find_follower(&self, shard: u32) -> Option<NodeAtEndpoint> {
+        self.find_by_role(shard, Role::Follower).await
     }
 
-    async fn find(&self, shard: u32, role: Role) -> Option<Located> {
-        let views = self.views().await;
+    async fn find_by_role(&self, shard: u32, role: Role) -> Option<NodeAtEndpoint> {
+        let views = self.fetch_views().await;
         let found = views.iter().filter_map(|(place, view)| {
             let seen = view.shards.iter().find(|it| it.id == shard && it.role == role)?;
-            Some((term(&seen.term), Located { node: view.node?, place: *place }))
+            Some((parse_term(&seen.term), NodeAtEndpoint { node: view.node?, endpoint_index: *place }))
         });
         found.max().map(|(_, found)| found)
     }
 
     /// Returns each shard's voters according to its leader, or else a node with the highest term:
     /// others may not know of a move yet.
-    pub(crate) async fn voters(&self) -> BTreeMap<u32, BTreeSet<u32>> {
-        let views = self.views().await;
+    pub(crate) async fn voters_by_shard(&self) -> BTreeMap<u32, BTreeSet<u32>> {
+        let views = self.fetch_views().await;
         let mut heard: BTreeMap<u32, _> = BTreeMap::new();
         for shard in views.iter().flat_map(|(_, view)| &view.shards) {
-            let word = (shard.role == Role::Leader, term(&shard.term));
+            let word = (shard.role == Role::Leader, parse_term(&shard.term));
             let best = heard.entry(shard.id).or_insert((word, &shard.voters));
             if best.0 < word {
                 *best = (word, &shard.voters);
@@ -104,10 +101,9 @@ impl Observer {
         voters.map(|(shard, (_, voters))| (shard, voters.iter().copied().collect())).collect()
     }
 
-    /// Returns whether every machine answers, all nodes of the cluster but `out` are on them and ready, and
-    /// every shard is led.
+    /// Returns whether every machine responds, all nodes but `out` are ready, and every shard has a leader.
     pub(crate) async fn is_healthy(&self, out: usize) -> bool {
-        let views = self.views().await;
+        let views = self.fetch_views().await;
         let members: Vec<_> = views.iter().filter(|(_, view)| view.cluster.is_some()).collect();
         let is_ready = |view: &ClusterView| {
             // A node that was removed, or does not know all members, does not count.
@@ -120,7 +116,7 @@ impl Observer {
 }
 
 /// Returns a term, `term.node`, as numbers, which compare as terms do.
-fn term(text: &str) -> (u64, u64) {
+fn parse_term(text: &str) -> (u64, u64) {
     let (number, node) = text.split_once('.').unwrap_or((text, ""));
     (number.parse().unwrap_or_default(), node.parse().unwrap_or_default())
 }
@@ -129,71 +125,67 @@ fn term(text: &str) -> (u64, u64) {
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long all shards together may take to come to the same entry in the end.
-const SETTLE_MAX: Duration = Duration::from_secs(30);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for one replica, which may be paused.
-const ANSWER_MAX: Duration = Duration::from_millis(500);
+const REPLICA_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Asks replicas for the hash of their state: now and then while things break, and in the end until
-/// all of a shard say that they have applied the same entry. [`crate::checker::shards::replicas`] checks it.
-///
-/// Compares replicas.
+/// Polls replicas for the hash of their state: now and then during faults, and at the end until all of a shard have
+/// applied the same entry. [`crate::checker::shards::check_replica_agreement`] checks the results.
 #[derive(Debug)]
-pub(crate) struct Compare {
+pub(crate) struct ReplicaHashPoller {
     client: Client,
-    nodes: Vec<Machine>,
-    recorder: Arc<Recorder>,
+    nodes: Vec<TestMachine>,
+    recorder: Arc<HistoryRecorder>,
 }
 
-impl Compare {
-    /// Returns one that asks these nodes, with this token.
+impl ReplicaHashPoller {
     pub(crate) fn new(
-        nodes: &[Machine],
-        recorder: &Arc<Recorder>,
+        nodes: &[TestMachine],
+        recorder: &Arc<HistoryRecorder>,
         token: Option<&Token>,
     ) -> Result<Self, ClientError> {
         let endpoints: Vec<_> = nodes.iter().map(|node| node.endpoint.clone()).collect();
-        let client = workload::client(&endpoints, Some(ANSWER_MAX), token)?;
+        let client = workload::build_client(&endpoints, Some(REPLICA_TIMEOUT), token)?;
         Ok(Self { client, nodes: nodes.to_vec(), recorder: Arc::clone(recorder) })
     }
 
-    /// Looks at one shard after the other, until dropped.
-    pub(crate) async fn watch(&self, shards: u32) -> Infallible {
+    /// Polls one shard after the other, until dropped.
+    pub(crate) async fn poll_continuously(&self, shards: u32) -> Infallible {
         loop {
             for shard in 1..=shards {
                 tokio::time::sleep(WATCH_INTERVAL).await;
-                let members = self.nodes.iter().filter(|node| node.node().is_some());
+                let members = self.nodes.iter().filter(|node| node.node_id().is_some());
                 let members: Vec<_> = members.cloned().collect();
                 let mut seen = self.poll_replicas(shard, &members).await;
                 seen.retain(|replica| replica.hash.is_some());
                 if 1 < seen.len() {
-                    self.recorder.compare(shard, seen);
+                    self.recorder.record_replica_hashes(shard, seen);
                 }
             }
         }
     }
 
-    /// Looks at each shard until all of its replicas on these nodes have applied the same entry, or
-    /// for this long. One that does not answer is noted as such. Returns the nodes that were asked.
-    pub(crate) async fn settle(&self, observer: &Observer, among: &[u32]) -> BTreeSet<u32> {
+    /// Polls each shard until its replicas on these nodes have applied the same entry, or until timeout. Unresponsive
+    /// ones are recorded. Returns the nodes polled.
+    pub(crate) async fn poll_until_converged(&self, observer: &ClusterObserver, among: &[u32]) -> BTreeSet<u32> {
         let mut asked = BTreeSet::new();
-        let deadline = Instant::now() + SETTLE_MAX;
-        for (shard, voters) in observer.voters().await {
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        for (shard, voters) in observer.voters_by_shard().await {
             let is_meant = |id: &u32| voters.contains(id) && among.contains(id);
-            let voters =
-                self.nodes.iter().filter(|node| node.node().as_ref().is_some_and(is_meant));
+            let voters = self.nodes.iter().filter(|node| node.node_id().as_ref().is_some_and(is_meant));
             let voters: Vec<_> = voters.cloned().collect();
             // In an existing cluster only one node may be reachable.
             if voters.len() < 2 {
                 continue;
             }
-            asked.extend(voters.iter().filter_map(Machine::node));
+            asked.extend(voters.iter().filter_map(TestMachine::node_id));
             loop {
                 let seen = self.poll_replicas(shard, &voters).await;
                 let first = seen.first().and_then(|replica| replica.as_of);
                 let settled = first.is_some() && seen.iter().all(|it| it.as_of == first);
                 let last = settled || deadline < Instant::now();
                 if last || seen.iter().any(|replica| replica.hash.is_some()) {
-                    self.recorder.compare(shard, seen);
+                    self.recorder.record_replica_hashes(shard, seen);
                 }
                 if last {
                     break;
@@ -205,25 +197,25 @@ impl Compare {
     }
 
     /// Asks these nodes for their replica of a shard, all at once.
-    async fn poll_replicas(&self, shard: u32, nodes: &[Machine]) -> Vec<Replica> {
+    async fn poll_replicas(&self, shard: u32, nodes: &[TestMachine]) -> Vec<ReplicaHashReport> {
         let mut asked = JoinSet::new();
         // Note the node id now: it may change before the response.
-        let nodes = nodes.iter().filter_map(|node| Some((node.node()?, &node.endpoint)));
+        let nodes = nodes.iter().filter_map(|node| Some((node.node_id()?, &node.endpoint)));
         let nodes: Vec<_> = nodes.collect();
         for &(id, endpoint) in &nodes {
             let (client, endpoint) = (self.client.clone(), endpoint.clone());
             asked.spawn(async move {
-                let answer = client.shard_hash(&endpoint, shard);
-                let answer = timeout(ANSWER_MAX, answer).await.ok()?.ok()?;
-                let as_of = answer.applied?;
-                Some((id, (as_of.index, as_of.term.parse().ok()?), answer.hash))
+                let response = client.shard_hash(&endpoint, shard);
+                let response = timeout(REPLICA_TIMEOUT, response).await.ok()?.ok()?;
+                let as_of = response.applied?;
+                Some((id, (as_of.index, as_of.term.parse().ok()?), response.hash))
             });
         }
-        let answers: Vec<_> = asked.join_all().await.into_iter().flatten().collect();
+        let responses: Vec<_> = asked.join_all().await.into_iter().flatten().collect();
         let replica = |(node, _): (u32, _)| {
-            let said = answers.iter().find(|(id, ..)| *id == node);
+            let said = responses.iter().find(|(id, ..)| *id == node);
             let as_of = said.map(|(_, as_of, _)| *as_of);
-            Replica { node, as_of, hash: said.map(|(.., hash)| hash.clone()) }
+            ReplicaHashReport { node, as_of, hash: said.map(|(.., hash)| hash.clone()) }
         };
         nodes.into_iter().map(replica).collect()
     }

@@ -8,148 +8,147 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::env::system::{FSFREEZE, STRACE, fail_syncs, is_traced, kill_and_wait};
-use crate::env::{Env, EnvError, Kind, Link, NEEDED, Plan, cannot, clock, heal};
-use crate::nemesis::Nemesis;
-use crate::workload::Protocol;
+use crate::env::system::{FSFREEZE, STRACE, inject_sync_failures, is_traced, kill_and_wait};
+use crate::env::{
+    DirectedLink, EnvironmentKind, EnvironmentSpec, NETNS_REQUIRED_TOOLS, TestEnvironment, TestEnvironmentError,
+    clean_up_earlier_runs, clock, env_error,
+};
+use crate::nemesis::FaultKind;
+use crate::workload::WorkloadProtocol;
 
 /// The environment, its unsupported faults, and the server binary.
 #[derive(Clone, Debug)]
-pub(crate) struct Setup {
-    pub(crate) kind: Kind,
-    /// What cannot be broken there.
-    pub(crate) probe: Probe,
+pub(crate) struct HarnessSetup {
+    pub(crate) environment: EnvironmentKind,
+    pub(crate) support: HostFaultSupport,
     pub(crate) program: PathBuf,
 }
 
-impl Setup {
-    /// Returns why a fault cannot be done there, if it cannot.
-    pub(crate) fn missing(&self, nemesis: Nemesis) -> Option<String> {
-        self.probe.missing(nemesis, self.kind)
+impl HarnessSetup {
+    pub(crate) fn why_unsupported(&self, nemesis: FaultKind) -> Option<String> {
+        self.support.why_unsupported(nemesis, self.environment)
     }
 }
 
-const ATTACH_MAX: Duration = Duration::from_secs(2);
+const STRACE_ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What cannot be done here, and why.
+/// The faults that this machine cannot inject, and why.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Probe {
+pub(crate) struct HostFaultSupport {
     /// Why nodes cannot have namespaces and disks of their own.
     pub(crate) netns: Option<String>,
-    /// Why a fault cannot be done where they have.
-    pub(crate) faults: BTreeMap<Nemesis, String>,
+    /// Why a fault is unsupported even with those.
+    pub(crate) faults: BTreeMap<FaultKind, String>,
 }
 
-impl Probe {
-    /// Returns why a fault cannot be done there, if it cannot.
-    pub(crate) fn missing(&self, nemesis: Nemesis, kind: Kind) -> Option<String> {
-        if nemesis.needs_clock() {
-            return clock::library().err().map(|missing| missing.to_string());
+impl HostFaultSupport {
+    pub(crate) fn why_unsupported(&self, nemesis: FaultKind, kind: EnvironmentKind) -> Option<String> {
+        if nemesis.needs_fake_clock() {
+            return clock::find_libfaketime().err().map(|missing| missing.to_string());
         }
         match (kind, &self.netns) {
-            (Kind::Local, _) if nemesis.needs_disk() => {
+            (EnvironmentKind::Local, _) if nemesis.needs_private_disk() => {
                 Some("needs root, and --env netns".to_owned())
             }
-            (Kind::Local, _) => None,
-            (Kind::Netns, Some(why)) => Some(why.clone()),
-            (Kind::Netns, None) => self.faults.get(&nemesis).cloned(),
+            (EnvironmentKind::Local, _) => None,
+            (EnvironmentKind::Netns, Some(why)) => Some(why.clone()),
+            (EnvironmentKind::Netns, None) => self.faults.get(&nemesis).cloned(),
         }
     }
 }
 
 /// Probes this machine by injecting each fault into two namespaces, two disks and a dummy process.
 /// Inside a container, installed tools prove little.
-pub(crate) fn probe() -> Probe {
+pub(crate) fn probe_fault_support() -> HostFaultSupport {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("this machine can make an event queue and a timer");
-    let mut found = Probe::default();
-    if let Err(error) = runtime.block_on(try_all(&mut found)) {
+    let mut found = HostFaultSupport::default();
+    if let Err(error) = runtime.block_on(probe_privileged_faults(&mut found)) {
         found.netns = Some(error.to_string());
     }
     found
 }
 
-async fn try_all(found: &mut Probe) -> Result<(), EnvError> {
+async fn probe_privileged_faults(found: &mut HostFaultSupport) -> Result<(), TestEnvironmentError> {
     if !rustix::process::geteuid().is_root() {
-        return Err(EnvError::new("needs root"));
+        return Err(TestEnvironmentError::new("needs root"));
     }
-    for tool in NEEDED {
-        tool.path()?;
+    for tool in NETNS_REQUIRED_TOOLS {
+        tool.find_path()?;
     }
-    heal()?;
+    clean_up_earlier_runs()?;
     let folder = std::env::temp_dir().join(format!("steadfast-doctor-{}", std::process::id()));
     let shown = folder.display();
-    fs::create_dir(&folder).map_err(|error| cannot(&format!("{shown} cannot be made"), error))?;
-    let plan = Plan {
-        kind: Kind::Netns,
+    fs::create_dir(&folder).map_err(|error| env_error(&format!("{shown} cannot be made"), error))?;
+    let plan = EnvironmentSpec {
+        kind: EnvironmentKind::Netns,
         nodes: 2,
         folder: folder.clone(),
         program: "true".into(),
         environment: Vec::new(),
-        commit_s: None,
-        protocol: Protocol::Http,
+        journal_commit_s: None,
+        protocol: WorkloadProtocol::Http,
     };
-    let tried = match Env::make(&plan).await {
+    let tried = match TestEnvironment::create(&plan).await {
         Ok(env) => {
-            try_faults(&env, found).await;
-            env.remove(false)
+            try_each_fault(&env, found).await;
+            env.tear_down(false)
         }
         Err(error) => Err(error),
     };
     let removed = fs::remove_dir_all(&folder);
     tried?;
-    removed.map_err(|error| cannot(&format!("{shown} stays"), error))
+    removed.map_err(|error| env_error(&format!("{shown} stays"), error))
 }
 
-/// Breaks each thing once.
-async fn try_faults(env: &Env, found: &mut Probe) {
-    let mut note = |nemeses: &[Nemesis], tried: Result<(), EnvError>| {
+async fn try_each_fault(env: &TestEnvironment, found: &mut HostFaultSupport) {
+    let mut note = |nemeses: &[FaultKind], tried: Result<(), TestEnvironmentError>| {
         if let Err(error) = tried {
             let why = error.to_string();
             found.faults.extend(nemeses.iter().map(|nemesis| (*nemesis, why.clone())));
         }
     };
-    let (link, disk) = ([Link { from: 1, to: 2 }], &env.disks[0]);
+    let (link, disk) = ([DirectedLink { from: 1, to: 2 }], &env.disks[0]);
     let cut = async {
-        env.cut(&link).await?;
-        env.heal(&link).await.map(drop)
+        env.cut_links(&link).await?;
+        env.restore_links(&link).await.map(drop)
     };
-    note(&[Nemesis::Partition], cut.await);
+    note(&[FaultKind::Partition], cut.await);
     let power = async {
-        disk.write_canary().map_err(|error| cannot("a disk cannot be written", error))?;
-        match disk.cut().await?.canary_bytes {
-            0 => Err(EnvError::new("a disk that lost its power kept what was not synced")),
+        disk.write_canary().map_err(|error| env_error("a disk cannot be written", error))?;
+        match disk.cut_power().await?.canary_bytes {
+            0 => Err(TestEnvironmentError::new("a disk that lost its power kept what was not synced")),
             _ => Ok(()),
         }
     };
-    note(&[Nemesis::PowerCut, Nemesis::PowerCutAll], power.await);
+    note(&[FaultKind::PowerCut, FaultKind::PowerCutAll], power.await);
     let full = async {
-        disk.fill().await?;
-        disk.clear().map_err(|error| cannot("a disk stays full", error))
+        disk.fill_up().await?;
+        disk.remove_ballast().map_err(|error| env_error("a disk stays full", error))
     };
-    note(&[Nemesis::DiskFull], full.await);
+    note(&[FaultKind::DiskFull], full.await);
     let freeze = async {
-        FSFREEZE.path()?;
+        FSFREEZE.find_path()?;
         disk.freeze().await?;
         disk.thaw().await
     };
-    note(&[Nemesis::DiskFreeze], freeze.await);
-    note(&[Nemesis::SyncError, Nemesis::SlowSync], try_tracing().await);
+    note(&[FaultKind::DiskFreeze], freeze.await);
+    note(&[FaultKind::SyncError, FaultKind::SlowSync], try_strace_attach().await);
 }
 
 /// Attaches strace to an idle process.
-async fn try_tracing() -> Result<(), EnvError> {
-    STRACE.path()?;
+async fn try_strace_attach() -> Result<(), TestEnvironmentError> {
+    STRACE.find_path()?;
     let idle = Command::new("cat").stdin(Stdio::piped()).stdout(Stdio::null()).spawn();
-    let idle = idle.map_err(|error| cannot("a process cannot be started", error))?;
-    let tracer = fail_syncs(idle.id());
-    let deadline = Instant::now() + ATTACH_MAX;
+    let idle = idle.map_err(|error| env_error("a process cannot be started", error))?;
+    let tracer = inject_sync_failures(idle.id());
+    let deadline = Instant::now() + STRACE_ATTACH_TIMEOUT;
     while !is_traced(idle.id()) && Instant::now() < deadline && tracer.is_ok() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let traced = is_traced(idle.id());
     tracer.into_iter().chain([idle]).for_each(kill_and_wait);
     let refused = "strace cannot take hold of a process here: ptrace is not allowed";
-    traced.then_some(()).ok_or_else(|| EnvError::new(refused))
+    traced.then_some(()).ok_or_else(|| TestEnvironmentError::new(refused))
 }

@@ -4,53 +4,49 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::ops::Range;
 
-use steadfast_cli::html::{self, Axis, Plot, escape, legend, section};
+use steadfast_cli::html::{self, Plot, PlotAxis, escape_html, render_legend, render_section};
 
-use crate::checker::{CounterExample, Finding, Results, Verdict};
-use crate::history::{Account, Fault, Function, History, Operation, Outcome, Value, faults};
+use crate::checker::{CheckerFinding, CheckerResults, CheckerVerdict, CounterExample};
+use crate::history::{
+    BankAccount, ClientOperation, FaultInterval, HistoryValue, OperationFunction, OperationHistory, OperationOutcome,
+    collect_faults,
+};
 
 const STYLE: &str = include_str!("report.css");
 
 /// Returns the page. `run` is what the run wrote of itself, or null.
-pub(crate) fn html(history: &History, results: &Results, run: &serde_json::Value) -> String {
-    let faults = faults(history);
-    let word = results.verdict.word();
-    let (summary, about) = (summary(history, &faults), about(run));
-    let mut page =
-        format!("<header class=\"{word}\"><h1>{word}</h1><p>{summary}</p>{about}</header>");
-    page += &checkers(results);
+pub(crate) fn render_html_report(
+    history: &OperationHistory,
+    results: &CheckerResults,
+    run: &serde_json::Value,
+) -> String {
+    let faults = collect_faults(history);
+    let word = results.verdict.as_str();
+    let (summary, about) = (render_summary(history, &faults), render_run_info(run));
+    let mut page = format!("<header class=\"{word}\"><h1>{word}</h1><p>{summary}</p>{about}</header>");
+    page += &render_checker_results(results);
     for finding in &results.findings {
-        if let Verdict::Invalid(found) = &finding.verdict {
-            page += &violation(history, &faults, finding, found);
+        if let CheckerVerdict::Invalid(found) = &finding.verdict {
+            page += &render_violation(history, &faults, finding, found);
         }
     }
-    let ends = legend([
-        ("ok", "acknowledged"),
-        ("fail", "refused"),
-        ("info", "unknown"),
-        ("fault", "fault"),
-    ]);
-    page += &section("Operations a second", &ends, &rates(history, &faults));
-    let curves = [
-        ("p50", "median"),
-        ("p99", "99 of 100"),
-        ("slowest", "longest, of acknowledged operations"),
-    ];
-    page += &section("Latency", &legend(curves), &latencies(history, &faults));
-    if let Some(svg) = leaders(history, &faults) {
-        page += &section("Leaders", "who led each shard, as answers say", &svg);
+    let ends = render_legend([("ok", "acknowledged"), ("fail", "refused"), ("info", "unknown"), ("fault", "fault")]);
+    page += &render_section("Operations a second", &ends, &plot_throughput(history, &faults));
+    let curves = [("p50", "median"), ("p99", "99 of 100"), ("slowest", "longest, of acknowledged operations")];
+    page += &render_section("Latency", &render_legend(curves), &plot_latencies(history, &faults));
+    if let Some(svg) = plot_leaders(history, &faults) {
+        page += &render_section("Leaders", "who led each shard, as answers say", &svg);
     }
-    page += &section("Clients", &ends, &clients(history, &faults));
+    page += &render_section("Clients", &ends, &plot_client_timelines(history, &faults));
     if !faults.is_empty() {
-        page += &section("Faults", "", &fault_table(&faults));
+        page += &render_section("Faults", "", &render_fault_table(&faults));
     }
-    html::page(&format!("{word}: steadfast jepsen"), STYLE, &page)
+    html::render_page(&format!("{word}: steadfast jepsen"), STYLE, &page)
 }
 
-/// What tells this run from others: what was asked for, of which build, and what was skipped.
-fn about(run: &serde_json::Value) -> String {
-    let one =
-        |value: &serde_json::Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+/// Renders the run's options, its build, and what was skipped.
+fn render_run_info(run: &serde_json::Value) -> String {
+    let one = |value: &serde_json::Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let text = |value: &serde_json::Value| {
         let all = value.as_array().map(|values| values.iter().map(one).collect::<Vec<_>>());
         all.map_or_else(|| one(value), |all| all.join(","))
@@ -78,14 +74,14 @@ fn about(run: &serde_json::Value) -> String {
         lines.push(format!("skipped, which is not passed: {name}: {}", text(why)));
     }
     let lines = lines.iter().filter(|line| !line.is_empty());
-    lines.map(|line| format!("<p>{}</p>", escape(line))).collect()
+    lines.map(|line| format!("<p>{}</p>", escape_html(line))).collect()
 }
 
-fn summary(history: &History, faults: &[Fault]) -> String {
-    let acknowledged = history.operations.iter().filter(|one| one.answer().is_some()).count();
-    let cut = history.cut_bytes.map_or_else(String::new, |bytes| {
-        format!("; the last line was unfinished, {bytes} bytes of it were left out")
-    });
+fn render_summary(history: &OperationHistory, faults: &[FaultInterval]) -> String {
+    let acknowledged = history.operations.iter().filter(|one| one.ok_payload().is_some()).count();
+    let cut = history
+        .truncated_bytes
+        .map_or_else(String::new, |bytes| format!("; the last line was unfinished, {bytes} bytes of it were left out"));
     format!(
         "{} operations, {acknowledged} acknowledged, on {} keys in {} s, {} faults{cut}",
         history.operations.len(),
@@ -95,16 +91,16 @@ fn summary(history: &History, faults: &[Fault]) -> String {
     )
 }
 
-fn checkers(results: &Results) -> String {
+fn render_checker_results(results: &CheckerResults) -> String {
     let mut rows = String::new();
     for finding in &results.findings {
         let why = match &finding.verdict {
-            Verdict::Valid => String::new(),
-            Verdict::Invalid(found) => found.why.clone(),
-            Verdict::Unknown(why) => why.clone(),
+            CheckerVerdict::Valid => String::new(),
+            CheckerVerdict::Invalid(found) => found.why.clone(),
+            CheckerVerdict::Unknown(why) => why.clone(),
         };
-        let (word, grounds) = (finding.verdict.word(), escape(&finding.grounds));
-        let why = if why.is_empty() { why } else { format!("<b>{}</b><br>", escape(&why)) };
+        let (word, grounds) = (finding.verdict.as_str(), escape_html(&finding.evidence));
+        let why = if why.is_empty() { why } else { format!("<b>{}</b><br>", escape_html(&why)) };
         write!(
             rows,
             "<tr><th>{}</th><td><span class=\"verdict {word}\">{word}</span></td>\
@@ -113,40 +109,36 @@ fn checkers(results: &Results) -> String {
         )
         .expect("text takes text");
     }
-    section("Checkers", "", &format!("<table>{rows}</table>"))
+    render_section("Checkers", "", &format!("<table>{rows}</table>"))
 }
 
-fn violation(
-    history: &History,
-    faults: &[Fault],
-    finding: &Finding,
+fn render_violation(
+    history: &OperationHistory,
+    faults: &[FaultInterval],
+    finding: &CheckerFinding,
     found: &CounterExample,
 ) -> String {
-    let key = found.key.as_ref().map_or_else(String::new, |key| format!("{}: ", escape(key)));
+    let key = found.key.as_ref().map_or_else(String::new, |key| format!("{}: ", escape_html(key)));
     let minimal = if found.minimal { "none can be left out" } else { "not the fewest" };
-    let mut text = format!(
-        "<section class=\"violation\"><h2>{}: {key}{}</h2>",
-        finding.checker,
-        escape(&found.why)
-    );
-    if let Some(svg) = counter_example(history, faults, found) {
+    let mut text =
+        format!("<section class=\"violation\"><h2>{}: {key}{}</h2>", finding.checker, escape_html(&found.why));
+    if let Some(svg) = plot_counter_example(history, faults, found) {
         let count = found.operations.len();
-        write!(text, "<p class=\"legend\">{count} operations, {minimal}</p>{svg}<pre>")
-            .expect("text takes text");
+        write!(text, "<p class=\"legend\">{count} operations, {minimal}</p>{svg}<pre>").expect("text takes text");
         for &place in &found.operations {
-            let line = describe(history, &history.operations[place]);
-            text += &format!("{}\n", escape(&line));
+            let line = describe_operation(history, &history.operations[place]);
+            text += &format!("{}\n", escape_html(&line));
         }
         text += "</pre>";
     }
     text + "</section>"
 }
 
-fn fault_table(faults: &[Fault]) -> String {
+fn render_fault_table(faults: &[FaultInterval]) -> String {
     let mut rows = String::new();
     for fault in faults {
-        let until = fault.until_ns.map_or_else(|| "not healed".to_owned(), ms);
-        let bit = match fault.bit {
+        let until = fault.until_ns.map_or_else(|| "not healed".to_owned(), format_ns_as_ms);
+        let bit = match fault.took_effect {
             Some(true) => "bit",
             Some(false) => "did nothing",
             None => "no evidence",
@@ -154,75 +146,71 @@ fn fault_table(faults: &[Fault]) -> String {
         write!(
             rows,
             "<tr><th>{}</th><td>{}</td><td>{} to {until} ms</td><td>{bit}</td></tr>",
-            escape(&fault.name),
-            node_names(fault),
-            ms(fault.from_ns)
+            escape_html(&fault.name),
+            format_fault_nodes(fault),
+            format_ns_as_ms(fault.from_ns)
         )
         .expect("text takes text");
     }
     format!("<table>{rows}</table>")
 }
 
-fn node_names(fault: &Fault) -> String {
+fn format_fault_nodes(fault: &FaultInterval) -> String {
     fault.nodes.iter().map(|node| format!("n{node}")).collect::<Vec<_>>().join(" ")
 }
 
-const POINTS: u64 = 120;
+const CURVE_POINTS: u64 = 120;
 /// How many operations the picture of all clients shows at most.
 const BARS_MAX: usize = 4_000;
 /// The whole height of a plot, whatever its axis.
-const TOP_TO_BOTTOM: Range<f64> = f64::NEG_INFINITY..f64::INFINITY;
+const FULL_HEIGHT: Range<f64> = f64::NEG_INFINITY..f64::INFINITY;
 
 /// Operations a second, by how they ended.
-fn rates(history: &History, faults: &[Fault]) -> String {
-    let width_ns = (history.last_ns / POINTS).max(1);
+fn plot_throughput(history: &OperationHistory, faults: &[FaultInterval]) -> String {
+    let width_ns = (history.last_ns / CURVE_POINTS).max(1);
     let mut counts: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for operation in &history.operations {
-        let Some(end) = operation.end() else { continue };
-        let points = usize::try_from(POINTS).unwrap_or_default() + 1;
-        let curve = counts.entry(operation.outcome.word()).or_insert_with(|| vec![0; points]);
+        let Some(end) = operation.end_time() else { continue };
+        let points = usize::try_from(CURVE_POINTS).unwrap_or_default() + 1;
+        let curve = counts.entry(operation.outcome.completion_type()).or_insert_with(|| vec![0; points]);
         curve[usize::try_from(end.time_ns / width_ns).unwrap_or_default().min(points - 1)] += 1;
     }
     let per_second = 1e9 / width_ns as f64;
     let most = counts.values().flatten().max().copied().unwrap_or(1).max(1) as f64;
-    let mut plot =
-        curves(history, faults, Axis::linear(most * per_second, |at| format!("{at:.0}/s")));
+    let mut plot = whole_run_plot(history, faults, PlotAxis::linear(most * per_second, |at| format!("{at:.0}/s")));
     for (class, curve) in counts {
         // The last is what is left beyond the whole points.
-        let points = curve.iter().zip(0..POINTS);
-        plot.line(
-            class,
-            points.map(|(count, i)| Some((seconds(i * width_ns), *count as f64 * per_second))),
-        );
+        let points = curve.iter().zip(0..CURVE_POINTS);
+        plot.draw_line(class, points.map(|(count, i)| Some((ns_to_seconds(i * width_ns), *count as f64 * per_second))));
     }
     plot.to_svg()
 }
 
-/// How long acknowledged operations took: the median, 99 of 100, and the longest.
-fn latencies(history: &History, faults: &[Fault]) -> String {
-    let width_ns = (history.last_ns / POINTS).max(1);
+/// Latency of acknowledged operations: median, p99 and maximum.
+fn plot_latencies(history: &OperationHistory, faults: &[FaultInterval]) -> String {
+    let width_ns = (history.last_ns / CURVE_POINTS).max(1);
     let mut took: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
     for operation in &history.operations {
-        let Outcome::Ok(end, _) = operation.outcome else { continue };
+        let OperationOutcome::Ok(end, _) = operation.outcome else { continue };
         let one_us = (end.time_ns - operation.call.time_ns) / 1_000;
         took.entry(end.time_ns / width_ns).or_default().push(one_us.max(10));
     }
     took.values_mut().for_each(|all| all.sort_unstable());
-    let mut plot = curves(history, faults, Axis::latency(10.0, 1e7));
+    let mut plot = whole_run_plot(history, faults, PlotAxis::latency(10.0, 1e7));
     for (class, per_cent) in [("slowest", 100), ("p99", 99), ("p50", 50)] {
         let us = |all: &Vec<u64>| all[(all.len() - 1) * per_cent / 100] as f64;
-        plot.line(class, (0..POINTS).map(|i| Some((seconds(i * width_ns), us(took.get(&i)?)))));
+        plot.draw_line(class, (0..CURVE_POINTS).map(|i| Some((ns_to_seconds(i * width_ns), us(took.get(&i)?)))));
     }
     plot.to_svg()
 }
 
-/// Who led each shard, by the terms of answers.
-fn leaders(history: &History, faults: &[Fault]) -> Option<String> {
+/// Each shard's leader, from the terms in responses.
+fn plot_leaders(history: &OperationHistory, faults: &[FaultInterval]) -> Option<String> {
     // Of each shard, by their ends: the terms that answers named.
     let mut seen: BTreeMap<u32, BTreeMap<_, (u64, u64)>> = BTreeMap::new();
     for operation in &history.operations {
-        let Outcome::Ok(end, answer) = &operation.outcome else { continue };
-        let Some((shard, term)) = answer.shard.zip(answer.term) else { continue };
+        let OperationOutcome::Ok(end, response) = &operation.outcome else { continue };
+        let Some((shard, term)) = response.shard.zip(response.term) else { continue };
         let terms = seen.entry(shard).or_default();
         let span = terms.entry(term).or_insert((end.time_ns, end.time_ns));
         *span = (span.0.min(end.time_ns), span.1.max(end.time_ns));
@@ -233,27 +221,27 @@ fn leaders(history: &History, faults: &[Fault]) -> Option<String> {
     let names = seen.keys().enumerate().map(|(row, shard)| (row as f64 + 0.5, format!("s{shard}")));
     let count = seen.len() as f64;
     let mut plot =
-        timeline(0..history.last_ns, faults, Axis::marked(count..0.0, names), count * 22.0);
+        plot_with_shaded_faults(0..history.last_ns, faults, PlotAxis::with_ticks(count..0.0, names), count * 22.0);
     for (row, (shard, terms)) in seen.into_iter().enumerate() {
         for (term, (from_ns, until_ns)) in terms {
-            let (span, row) = (seconds(from_ns)..seconds(until_ns), row_span(row));
+            let (span, row) = (ns_to_seconds(from_ns)..ns_to_seconds(until_ns), row_y_range(row));
             let title = format!("shard {shard}: node {} leads in term {term}", term.node);
-            plot.bar(&format!("leader n{}", term.node % 8), &span, &row, &title);
-            if 24.0 < plot.width(&span) {
-                plot.text("mark", span.start, row.start, &format!("n{}", term.node));
+            plot.draw_bar(&format!("leader n{}", term.node % 8), &span, &row, &title);
+            if 24.0 < plot.span_width_px(&span) {
+                plot.draw_text("mark", span.start, row.start, &format!("n{}", term.node));
             }
         }
     }
     Some(plot.to_svg())
 }
 
-/// What the clients were at. A new client takes the row of one that is done.
-fn clients(history: &History, faults: &[Fault]) -> String {
+/// A new client takes the row of one that is done.
+fn plot_client_timelines(history: &OperationHistory, faults: &[FaultInterval]) -> String {
     let step = history.operations.len().div_ceil(BARS_MAX).max(1);
     let mut rows: Vec<u64> = Vec::new();
     let mut bars = Vec::new();
     for (i, operation) in history.operations.iter().enumerate() {
-        let (from_ns, end) = (operation.call.time_ns, operation.end());
+        let (from_ns, end) = (operation.call.time_ns, operation.end_time());
         let until_ns = end.map_or(history.last_ns, |end| end.time_ns);
         let free = rows.iter().position(|free_ns| *free_ns <= from_ns);
         let row = free.unwrap_or_else(|| {
@@ -261,12 +249,13 @@ fn clients(history: &History, faults: &[Fault]) -> String {
             rows.len() - 1
         });
         rows[row] = until_ns.max(from_ns + 1);
-        if i % step == 0 || (operation.outcome.word() == "info" && bars.len() < 2 * BARS_MAX) {
+        if i % step == 0 || (operation.outcome.completion_type() == "info" && bars.len() < 2 * BARS_MAX) {
             bars.push((operation, until_ns, row));
         }
     }
     let count = rows.len().max(1) as f64;
-    let mut plot = timeline(0..history.last_ns, faults, Axis::marked(count..0.0, []), count * 12.0);
+    let mut plot =
+        plot_with_shaded_faults(0..history.last_ns, faults, PlotAxis::with_ticks(count..0.0, []), count * 12.0);
     for (operation, until_ns, row) in bars {
         draw_operation(&mut plot, history, operation, until_ns, row);
     }
@@ -274,203 +263,203 @@ fn clients(history: &History, faults: &[Fault]) -> String {
 }
 
 /// The operations of a counter-example, each in a row.
-fn counter_example(history: &History, faults: &[Fault], found: &CounterExample) -> Option<String> {
-    let shown: Vec<&Operation> =
+fn plot_counter_example(
+    history: &OperationHistory,
+    faults: &[FaultInterval],
+    found: &CounterExample,
+) -> Option<String> {
+    let shown: Vec<&ClientOperation> =
         found.operations.iter().map(|&place| &history.operations[place]).take(100).collect();
     let from_ns = shown.iter().map(|operation| operation.call.time_ns).min()?;
-    let last = shown.iter().map(|operation| operation.end().unwrap_or(operation.call).time_ns);
+    let last = shown.iter().map(|operation| operation.end_time().unwrap_or(operation.call).time_ns);
     let until_ns = last.max()?;
     let margin_ns = (until_ns - from_ns) / 20 + 1_000;
     let span_ns = from_ns.saturating_sub(margin_ns)..until_ns + 4 * margin_ns;
     let count = shown.len() as f64;
-    let mut plot = timeline(span_ns, faults, Axis::marked(count..0.0, []), count * 20.0);
+    let mut plot = plot_with_shaded_faults(span_ns, faults, PlotAxis::with_ticks(count..0.0, []), count * 20.0);
     for (row, operation) in shown.into_iter().enumerate() {
         // One that is open goes on.
-        let is_open = operation.outcome.word() == "info";
-        let end_ns = operation.end().filter(|_| !is_open).map_or(u64::MAX, |end| end.time_ns);
+        let is_open = operation.outcome.completion_type() == "info";
+        let end_ns = operation.end_time().filter(|_| !is_open).map_or(u64::MAX, |end| end.time_ns);
         draw_operation(&mut plot, history, operation, end_ns, row);
-        let seen = operation.answer().map_or(&operation.value, |answer| &answer.value);
-        let text = format!("{} {}", operation.function.word(), value(seen));
-        plot.text("mark", seconds(operation.call.time_ns), row_span(row).start, &text);
+        let seen = operation.ok_payload().map_or(&operation.value, |response| &response.value);
+        let text = format!("{} {}", operation.function.as_str(), format_value(seen));
+        plot.draw_text("mark", ns_to_seconds(operation.call.time_ns), row_y_range(row).start, &text);
     }
     Some(plot.to_svg())
 }
 
-fn draw_operation(
-    plot: &mut Plot,
-    history: &History,
-    operation: &Operation,
-    until_ns: u64,
-    row: usize,
-) {
-    let span = seconds(operation.call.time_ns)..seconds(until_ns);
-    plot.bar(
-        &format!("op {}", operation.outcome.word()),
+fn draw_operation(plot: &mut Plot, history: &OperationHistory, operation: &ClientOperation, until_ns: u64, row: usize) {
+    let span = ns_to_seconds(operation.call.time_ns)..ns_to_seconds(until_ns);
+    plot.draw_bar(
+        &format!("op {}", operation.outcome.completion_type()),
         &span,
-        &row_span(row),
-        &describe(history, operation),
+        &row_y_range(row),
+        &describe_operation(history, operation),
     );
 }
 
 /// Returns a plot of a span of time, in which the faults are shaded.
-fn timeline(span_ns: Range<u64>, faults: &[Fault], y: Axis, height: f64) -> Plot {
-    let span = seconds(span_ns.start)..seconds(span_ns.end.max(span_ns.start + 1_000));
-    let mut plot = Plot::new(Axis::seconds(span.clone()), y, height);
+fn plot_with_shaded_faults(span_ns: Range<u64>, faults: &[FaultInterval], y: PlotAxis, height: f64) -> Plot {
+    let span = ns_to_seconds(span_ns.start)..ns_to_seconds(span_ns.end.max(span_ns.start + 1_000));
+    let mut plot = Plot::new(PlotAxis::seconds(span.clone()), y, height);
     for fault in faults {
-        let lasts = fault_span(fault);
+        let lasts = fault_span_seconds(fault);
         if span.start <= lasts.end && lasts.start <= span.end {
-            plot.bar(
-                "fault",
-                &lasts,
-                &TOP_TO_BOTTOM,
-                &format!("{} {}", fault.name, node_names(fault)),
-            );
+            plot.draw_bar("fault", &lasts, &FULL_HEIGHT, &format!("{} {}", fault.name, format_fault_nodes(fault)));
         }
     }
     plot
 }
 
 /// Returns a plot of the whole run, with the names of the faults at the top.
-fn curves(history: &History, faults: &[Fault], y: Axis) -> Plot {
-    let mut plot = timeline(0..history.last_ns, faults, y, 150.0);
+fn whole_run_plot(history: &OperationHistory, faults: &[FaultInterval], y: PlotAxis) -> Plot {
+    let mut plot = plot_with_shaded_faults(0..history.last_ns, faults, y, 150.0);
     for fault in faults {
-        if 33.0 < plot.width(&fault_span(fault)) {
-            plot.text("name", seconds(fault.from_ns), f64::INFINITY, &fault.name);
+        if 33.0 < plot.span_width_px(&fault_span_seconds(fault)) {
+            plot.draw_text("name", ns_to_seconds(fault.from_ns), f64::INFINITY, &fault.name);
         }
     }
     plot
 }
 
-fn fault_span(fault: &Fault) -> Range<f64> {
-    seconds(fault.from_ns)..fault.until_ns.map_or(f64::INFINITY, seconds)
+fn fault_span_seconds(fault: &FaultInterval) -> Range<f64> {
+    ns_to_seconds(fault.from_ns)..fault.until_ns.map_or(f64::INFINITY, ns_to_seconds)
 }
 
-fn row_span(row: usize) -> Range<f64> {
+fn row_y_range(row: usize) -> Range<f64> {
     row as f64 + 0.1..row as f64 + 0.9
 }
 
-fn seconds(ns: u64) -> f64 {
+fn ns_to_seconds(ns: u64) -> f64 {
     ns as f64 / 1e9
 }
 
-/// Returns an operation as one line.
-pub(crate) fn describe(history: &History, operation: &Operation) -> String {
-    let key = operation.key.map_or("", |key| history.key(key));
-    let (asked, seen) = (value(&operation.value), operation.answer().map(|it| value(&it.value)));
+pub(crate) fn describe_operation(history: &OperationHistory, operation: &ClientOperation) -> String {
+    let key = operation.key.map_or("", |key| history.key_name(key));
+    let (asked, seen) = (format_value(&operation.value), operation.ok_payload().map(|it| format_value(&it.value)));
     let what = match operation.function {
-        Function::Read | Function::Range => {
+        OperationFunction::Read | OperationFunction::Range => {
             format!("read {key}: {}", seen.unwrap_or("?".to_owned()))
         }
-        Function::Write => format!("write {key} := {asked}"),
-        Function::Cas => format!("cas {key}: {asked}"),
-        Function::Delete => format!("delete {key}"),
-        Function::Increment => format!("increment {key}: {}", seen.unwrap_or("?".to_owned())),
-        Function::Count => format!("count {key}: {}", seen.unwrap_or("?".to_owned())),
-        Function::Append | Function::Enqueue => {
+        OperationFunction::Write => format!("write {key} := {asked}"),
+        OperationFunction::Cas => format!("cas {key}: {asked}"),
+        OperationFunction::Delete => format!("delete {key}"),
+        OperationFunction::Increment => format!("increment {key}: {}", seen.unwrap_or("?".to_owned())),
+        OperationFunction::Count => format!("count {key}: {}", seen.unwrap_or("?".to_owned())),
+        OperationFunction::Append | OperationFunction::Enqueue => {
             format!("push {asked} to {key}: length {}", seen.unwrap_or("?".to_owned()))
         }
-        Function::Dequeue => format!("pop {key}: {}", seen.unwrap_or("?".to_owned())),
-        Function::Add => format!("add {asked}"),
-        Function::ReadAll => format!("read the set: {}", seen.unwrap_or("?".to_owned())),
-        Function::List => format!("list after {asked}: {}", seen.unwrap_or("?".to_owned())),
-        Function::Transfer => {
-            format!("transfer {asked} in {key}: {}", accounts(&operation.accounts))
+        OperationFunction::Dequeue => format!("pop {key}: {}", seen.unwrap_or("?".to_owned())),
+        OperationFunction::Add => format!("add {asked}"),
+        OperationFunction::ReadAll => format!("read the set: {}", seen.unwrap_or("?".to_owned())),
+        OperationFunction::List => format!("list after {asked}: {}", seen.unwrap_or("?".to_owned())),
+        OperationFunction::Transfer => {
+            format!("transfer {asked} in {key}: {}", format_accounts(&operation.accounts))
         }
-        Function::Balances => {
-            let seen = operation.response().map(|(_, answer)| accounts(&answer.accounts));
+        OperationFunction::Balances => {
+            let seen = operation.response().map(|(_, response)| format_accounts(&response.accounts));
             format!("balances of {key}: {}", seen.unwrap_or("?".to_owned()))
         }
-        Function::Fault | Function::Heal | Function::Compare | Function::End => String::new(),
+        OperationFunction::Fault | OperationFunction::Heal | OperationFunction::Compare | OperationFunction::End => {
+            String::new()
+        }
     };
-    let began = ms(operation.call.time_ns);
-    let ended = operation.end().map_or("...".to_owned(), |end| ms(end.time_ns));
+    let began = format_ns_as_ms(operation.call.time_ns);
+    let ended = operation.end_time().map_or("...".to_owned(), |end| format_ns_as_ms(end.time_ns));
     let outcome = match &operation.outcome {
-        Outcome::Ok(_, answer) => {
+        OperationOutcome::Ok(_, response) => {
             let facts = [
-                ("n", answer.node.map(u64::from)),
-                ("shard ", answer.shard.map(u64::from)),
-                ("revision ", answer.revision),
-                ("applied ", answer.applied),
+                ("n", response.node.map(u64::from)),
+                ("shard ", response.shard.map(u64::from)),
+                ("revision ", response.revision),
+                ("applied ", response.applied),
             ];
             let facts = facts.into_iter().filter_map(|(name, it)| Some(format!("{name}{}", it?)));
             facts.collect::<Vec<_>>().join(", ")
         }
-        Outcome::Fail(_, why, _) => format!("refused: {why}"),
-        Outcome::Open(_, why) => format!("unknown: {why}"),
+        OperationOutcome::Fail(_, why, _) => format!("refused: {why}"),
+        OperationOutcome::Open(_, why) => format!("unknown: {why}"),
     };
     let line = format!("{began} to {ended} ms  client {}  {what}  {outcome}", operation.process);
     line.trim_end().to_owned()
 }
 
-/// Returns a value in few words.
-pub(crate) fn value(value: &Value) -> String {
+pub(crate) fn format_value(value: &HistoryValue) -> String {
     let one = |value: &Option<u64>| value.map_or("nothing".to_owned(), |value| value.to_string());
     match value {
-        Value::Null => "nothing".to_owned(),
-        Value::One(value) => value.to_string(),
-        Value::Pair(old, new) => format!("{} -> {new}", one(old)),
-        Value::Many(values) => format!("{} elements", values.len()),
+        HistoryValue::Null => "nothing".to_owned(),
+        HistoryValue::One(value) => value.to_string(),
+        HistoryValue::Pair(old, new) => format!("{} -> {new}", one(old)),
+        HistoryValue::Many(values) => format!("{} elements", values.len()),
     }
 }
 
 /// Returns what is in accounts: `#0 has 95 by 7`.
-fn accounts(accounts: &[Account]) -> String {
+fn format_accounts(accounts: &[BankAccount]) -> String {
     if accounts.is_empty() {
         return "nothing".to_owned();
     }
-    let one = |it: &Account| format!("#{} has {} by {}", it.account, it.balance, it.by);
+    let one = |it: &BankAccount| format!("#{} has {} by {}", it.account, it.balance, it.by);
     accounts.iter().map(one).collect::<Vec<_>>().join(", ")
 }
 
-pub(crate) fn ms(ns: u64) -> String {
+pub(crate) fn format_ns_as_ms(ns: u64) -> String {
     format!("{}.{}", ns / 1_000_000, ns / 100_000 % 10)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checker::{Settings, check};
-    use crate::history::{Event, Pairing};
+    use crate::checker::{CheckerSettings, check_history};
+    use crate::history::{EventPairer, HistoryEvent};
 
-    fn history(lines: &[&str]) -> History {
-        let mut pairing = Pairing::default();
+    fn history_from_lines(lines: &[&str]) -> OperationHistory {
+        let mut pairing = EventPairer::default();
         for (i, line) in lines.iter().enumerate() {
             let line = format!("{{\"index\":{i},\"time\":{},{line}}}", i * 100_000_000);
-            pairing.take(serde_json::from_str::<Event>(&line).expect(&line)).expect(&line);
+            pairing.add_event(serde_json::from_str::<HistoryEvent>(&line).expect(&line)).expect(&line);
         }
         pairing.finish()
     }
 
     #[test]
     fn report_is_self_contained_and_shows_violations() {
-        let history = history(&[
+        let history = history_from_lines(&[
             r#""process":1,"type":"invoke","f":"write","key":"<k>","value":7"#,
             r#""process":1,"type":"ok","f":"write","key":"<k>","value":7,"shard":1,"term":"5.2""#,
             r#""process":"nemesis","type":"info","f":"fault","fault":{"name":"kill","nodes":[2]}"#,
             r#""process":2,"type":"invoke","f":"read","key":"<k>""#,
             r#""process":2,"type":"ok","f":"read","key":"<k>","value":null,"shard":1,"term":"6.1""#,
         ]);
-        let page = html(&history, &check(&history, &Settings::default()), &serde_json::Value::Null);
+        let page = render_html_report(
+            &history,
+            &check_history(&history, &CheckerSettings::default()),
+            &serde_json::Value::Null,
+        );
         for outside in ["http://", "https://", "src=", "href=", "@import", "url("] {
             assert!(!page.contains(outside), "{outside}");
         }
-        for shown in ["<h1>invalid</h1>", "a read missed a write", "&lt;k&gt;", "no evidence", "n2"]
-        {
+        for shown in ["<h1>invalid</h1>", "a read missed a write", "&lt;k&gt;", "no evidence", "n2"] {
             assert!(page.contains(shown), "{shown}: {page}");
         }
         assert!(!page.contains("<k>"), "names are text");
     }
 
     #[test]
-    fn a_page_of_nothing_is_a_page() {
-        let history = history(&[]);
-        let page = html(&history, &check(&history, &Settings::default()), &serde_json::Value::Null);
+    fn report_renders_for_an_empty_history() {
+        let history = history_from_lines(&[]);
+        let page = render_html_report(
+            &history,
+            &check_history(&history, &CheckerSettings::default()),
+            &serde_json::Value::Null,
+        );
         assert!(page.contains("<h1>unknown</h1>"));
     }
 
     #[test]
     fn report_identifies_its_run() {
-        let history = history(&[]);
+        let history = history_from_lines(&[]);
         let run = serde_json::json!({
             "options": {
                 "workload": "ttl", "seed": 77, "env": "local", "version": "1.2.3", "nodes": 3,
@@ -478,7 +467,7 @@ mod tests {
             },
             "outcome": { "skipped": { "power-cut": "needs root" } },
         });
-        let page = html(&history, &check(&history, &Settings::default()), &run);
+        let page = render_html_report(&history, &check_history(&history, &CheckerSettings::default()), &run);
         for shown in [
             "workload ttl, seed 77, env local, version 1.2.3, nodes 3, nemesis kill,pause",
             "steadfast jepsen run --dir &lt;x&gt;",

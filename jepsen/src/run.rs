@@ -6,7 +6,7 @@
 //!     -> stop nodes -> environment down
 //! ```
 //!
-//! [`crate::command::check`] writes the results into the same folder.
+//! [`crate::command::validate_key_line`] writes the results into the same folder.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,66 +21,65 @@ use serde_json::json;
 use steadfast_cli::api::cluster::{InitRequest, NodeView, REPLICAS_DEFAULT};
 use steadfast_cli::client::Client;
 use steadfast_cli::client::token::Token;
-use steadfast_cli::launch::{NotReady, wait_until_ready};
+use steadfast_cli::launch::{ReadinessError, wait_until_ready};
 use tokio::time::{Instant, timeout};
 
-use crate::checker::Settings;
-use crate::checker::coverage::Minima;
-use crate::env::node::Node;
-use crate::env::{self, Env, EnvError, Kind, Plan};
-use crate::history::Recorder;
-use crate::nemesis::driver::{Driver, Tally};
-use crate::nemesis::inject::follow;
+use crate::checker::CheckerSettings;
+use crate::checker::coverage::CoverageMinimums;
+use crate::env::node::TestNodeProcess;
+use crate::env::{self, EnvironmentKind, EnvironmentSpec, TestEnvironment, TestEnvironmentError};
+use crate::history::HistoryRecorder;
+use crate::nemesis::driver::{FaultCounts, NemesisDriver};
+use crate::nemesis::inject::run_transfer_schedule;
 use crate::nemesis::testbed::Testbed;
-use crate::nemesis::{Nemesis, SPARES, Schedule};
-use crate::observer::{Compare, Observer};
-use crate::probe::Setup;
-use crate::workload::{self, CACHE_BYTES_MAX, Counts, Machine, Protocol, Shared, Workload};
+use crate::nemesis::{FaultKind, FaultSchedule, SPARE_MACHINES};
+use crate::observer::{ClusterObserver, ReplicaHashPoller};
+use crate::probe::HarnessSetup;
+use crate::workload::{
+    self, CACHE_BYTES_MAX, OutcomeCounters, TestMachine, WorkloadContext, WorkloadKind, WorkloadProtocol,
+};
 
 /// What a run's folder holds. The nodes' logs, `n1.log` and so on, are beside it.
 pub(crate) mod folder {
-    pub(crate) const HISTORY: &str = "history.jsonl";
-    /// The faults, to be followed again.
-    pub(crate) const SCHEDULE: &str = "schedule.json";
-    /// What was asked for, and what came of it: which faults bit, which were skipped, how long healing took.
-    pub(crate) const RUN: &str = "run.json";
-    /// How to check the history, if not by the defaults: [`crate::checker::Settings`].
-    pub(crate) const SETTINGS: &str = "judge.json";
-    pub(crate) const RESULTS: &str = "results.json";
-    pub(crate) const REPORT: &str = "report.html";
-    pub(crate) const EDN: &str = "history.edn";
+    pub(crate) const HISTORY_FILE: &str = "history.jsonl";
+    pub(crate) const SCHEDULE_FILE: &str = "schedule.json";
+    /// The run's options and outcome: which faults took effect, which were skipped, how long healing took.
+    pub(crate) const RUN_FILE: &str = "run.json";
+    /// How to check the history, if not by the defaults: [`crate::checker::CheckerSettings`].
+    pub(crate) const SETTINGS_FILE: &str = "judge.json";
+    pub(crate) const RESULTS_FILE: &str = "results.json";
+    pub(crate) const REPORT_FILE: &str = "report.html";
+    pub(crate) const EDN_FILE: &str = "history.edn";
 }
 
-use folder::{HISTORY, RUN, SCHEDULE, SETTINGS};
+use folder::{HISTORY_FILE, RUN_FILE, SCHEDULE_FILE, SETTINGS_FILE};
 
 /// Why a run did not come to its end. Nothing was checked.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum RunError {
+pub(crate) enum TestRunError {
     #[error(transparent)]
-    Env(#[from] EnvError),
+    Env(#[from] TestEnvironmentError),
     #[error("{}: {why}", path.display())]
     File { path: PathBuf, why: std::io::Error },
     /// The cluster did not come up, or cannot be used.
     #[error("{0}")]
     Cluster(String),
-    #[error(
-        "{0}: everything that was broken is healed, and nothing of the run is left but its folder"
-    )]
+    #[error("{0}: everything that was broken is healed, and nothing of the run is left but its folder")]
     Interrupted(&'static str),
 }
 
 /// The default fault-free time before the first fault.
-const HEALTHY: Duration = Duration::from_secs(5);
+const FAULT_FREE_START: Duration = Duration::from_secs(5);
 
 /// The eviction policy for `cache`: random, so that keys in use are evicted too.
-const EVICTION: &str = "allkeys-random";
+const CACHE_EVICTION_POLICY: &str = "allkeys-random";
 
 #[derive(Clone, Debug)]
-pub(crate) struct Options {
-    pub(crate) workload: Workload,
-    pub(crate) protocol: Protocol,
-    pub(crate) nemeses: Vec<Nemesis>,
-    pub(crate) setup: Setup,
+pub(crate) struct TestRunOptions {
+    pub(crate) workload: WorkloadKind,
+    pub(crate) protocol: WorkloadProtocol,
+    pub(crate) nemeses: Vec<FaultKind>,
+    pub(crate) setup: HarnessSetup,
     pub(crate) nodes: u32,
     pub(crate) shards: u32,
     pub(crate) concurrency: usize,
@@ -94,26 +93,26 @@ pub(crate) struct Options {
     /// Variables of the nodes' environment: settings, or a mutant's name.
     pub(crate) environment: Vec<(String, String)>,
     /// The fault-free time before the first fault.
-    pub(crate) healthy: Duration,
+    pub(crate) fault_free_start: Duration,
     /// Seconds between two commits of a disk's journal; `None`: as the system does.
-    pub(crate) commit_s: Option<u32>,
+    pub(crate) journal_commit_s: Option<u32>,
     /// The faults to follow, instead of drawing some.
-    pub(crate) schedule: Option<Schedule>,
+    pub(crate) schedule: Option<FaultSchedule>,
     /// The minimum coverage, in addition to what the options imply.
-    pub(crate) minima: Minima,
+    pub(crate) minimums: CoverageMinimums,
     pub(crate) quiet: bool,
 }
 
 /// The result of a run, checked or not.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Outcome {
+pub(crate) struct TestRunOutcome {
     pub(crate) ok: u64,
     pub(crate) fail: u64,
     pub(crate) info: u64,
     /// How often each kind of fault was attempted and took effect.
     #[serde(skip_deserializing)]
-    pub(crate) faults: BTreeMap<&'static str, Tally>,
+    pub(crate) faults: BTreeMap<&'static str, FaultCounts>,
     /// Kinds of faults that could not be done here, and why.
     #[serde(skip_deserializing)]
     pub(crate) skipped: BTreeMap<&'static str, String>,
@@ -131,19 +130,19 @@ pub(crate) struct Outcome {
     pub(crate) panics: Vec<String>,
 }
 
-impl Outcome {
+impl TestRunOutcome {
     /// Returns whether every node served again in the end, as far as nodes were broken.
-    pub(crate) fn served(&self) -> bool {
+    pub(crate) fn all_nodes_recovered(&self) -> bool {
         !self.ours || self.served_after_ms.is_some()
     }
 }
 
-impl Options {
-    /// Returns those of a run of three nodes for ten seconds, in which nothing breaks.
-    pub(crate) fn new(setup: Setup, workload: Workload, seed: u64, folder: PathBuf) -> Self {
+impl TestRunOptions {
+    /// Three nodes, ten seconds, no faults.
+    pub(crate) fn new(setup: HarnessSetup, workload: WorkloadKind, seed: u64, folder: PathBuf) -> Self {
         Self {
             workload,
-            protocol: workload.protocol(),
+            protocol: workload.default_protocol(),
             nemeses: Vec::new(),
             setup,
             nodes: 3,
@@ -154,10 +153,10 @@ impl Options {
             token: None,
             folder,
             environment: Vec::new(),
-            healthy: HEALTHY,
-            commit_s: None,
+            fault_free_start: FAULT_FREE_START,
+            journal_commit_s: None,
             schedule: None,
-            minima: Minima::default(),
+            minimums: CoverageMinimums::default(),
             quiet: true,
         }
     }
@@ -167,8 +166,8 @@ impl Options {
     }
 
     /// Returns the schedule that was asked for, or draws one.
-    fn schedule(&self, nemeses: &[Nemesis], nodes: u32, shards: u32) -> Schedule {
-        let draw = || Schedule::draw(nemeses, nodes, shards, self.time_ms(), self.seed);
+    fn schedule(&self, nemeses: &[FaultKind], nodes: u32, shards: u32) -> FaultSchedule {
+        let draw = || FaultSchedule::generate(nemeses, nodes, shards, self.time_ms(), self.seed);
         self.schedule.clone().unwrap_or_else(draw)
     }
 
@@ -176,30 +175,30 @@ impl Options {
     /// faults must move a leader; membership changes must complete, and one must overlap another
     /// fault if any was requested. Only the first kind of disk corruption is required, because a
     /// node that refuses to start is not hit again.
-    fn settings(&self, schedule: &Schedule) -> Settings {
-        let mut minima = self.minima.clone();
+    fn checker_settings(&self, schedule: &FaultSchedule) -> CheckerSettings {
+        let mut minima = self.minimums.clone();
         minima.faults.extend(self.nemeses.iter().map(|nemesis| (nemesis.name().to_owned(), 1)));
-        let mut decays = schedule.steps.iter().filter(|step| step.fault.name.damages());
+        let mut decays = schedule.steps.iter().filter(|step| step.fault.name.corrupts_data());
         let first = decays.next();
         for step in decays.filter(|step| Some(step.fault.name) != first.map(|it| it.fault.name)) {
             minima.faults.remove(step.fault.name.name());
         }
-        let asks_for = |nemesis: &Nemesis| self.nemeses.contains(nemesis);
-        if asks_for(&Nemesis::Membership) {
+        let asks_for = |nemesis: &FaultKind| self.nemeses.contains(nemesis);
+        if asks_for(&FaultKind::Membership) {
             minima.changes = minima.changes.max(1);
-            let others = [Nemesis::Kill, Nemesis::Pause, Nemesis::Partition];
+            let others = [FaultKind::Kill, FaultKind::Pause, FaultKind::Partition];
             minima.changes_hit = minima.changes_hit.max(u64::from(others.iter().any(asks_for)));
         }
-        minima.modes.extend(self.workload.modes(self.protocol));
-        let evicts = self.workload.evicts();
+        minima.modes.extend(self.workload.read_modes(self.protocol));
+        let evicts = self.workload.allows_eviction();
         minima.evictions = minima.evictions.max(u64::from(evicts));
         minima.ended = true;
         let moving = schedule.steps.iter().filter(|step| step.fault.name.moves_leaders());
         if 1 < moving.count() {
             minima.leader_changes = minima.leader_changes.max(1);
         }
-        let versions = self.protocol == Protocol::Http;
-        Settings { minima, versions, evicts, ..Settings::default() }
+        let versions = self.protocol == WorkloadProtocol::Http;
+        CheckerSettings { minima, versions, evicts, ..CheckerSettings::default() }
     }
 
     fn to_json(&self) -> serde_json::Value {
@@ -213,9 +212,9 @@ impl Options {
             "concurrency": self.concurrency,
             "time_ms": self.time_ms(),
             "seed": self.seed,
-            "env": format!("{:?}", self.setup.kind).to_lowercase(),
+            "env": format!("{:?}", self.setup.environment).to_lowercase(),
             "environment": self.environment.iter().cloned().collect::<BTreeMap<_, _>>(),
-            "commit_s": self.commit_s,
+            "commit_s": self.journal_commit_s,
             "version": env!("CARGO_PKG_VERSION"),
             "command": format!("steadfast jepsen {}", std::env::args().skip(1).collect::<Vec<_>>().join(" ")),
         })
@@ -223,158 +222,166 @@ impl Options {
 }
 
 /// How long the final reads may take if not every node serves.
-const UNSERVED_READ_MAX: Duration = Duration::from_secs(15);
+const DEGRADED_FINAL_READ_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Executes a run. Its history is complete then, and not checked.
-pub(crate) async fn run(options: &Options) -> Result<Outcome, RunError> {
-    let mut outcome = Outcome { ours: true, ..Outcome::default() };
-    let nemeses = usable(options, &mut outcome);
+pub(crate) async fn execute_run(options: &TestRunOptions) -> Result<TestRunOutcome, TestRunError> {
+    let mut outcome = TestRunOutcome { ours: true, ..TestRunOutcome::default() };
+    let nemeses = supported_faults(options, &mut outcome);
     let schedule = options.schedule(&nemeses, options.nodes, options.shards);
-    let mut settings = write_plan(options, &schedule)?;
-    let changes_members = schedule.kinds().contains(&Nemesis::Membership);
-    let spares = if changes_members { SPARES } else { 0 };
-    let mut env = environment(options, &schedule, spares).await?;
+    let mut settings = write_schedule_and_settings(options, &schedule)?;
+    let changes_members = schedule.fault_kinds().contains(&FaultKind::Membership);
+    let spares = if changes_members { SPARE_MACHINES } else { 0 };
+    let mut env = create_environment(options, &schedule, spares).await?;
     let observer = create_cluster(&mut env, options.nodes, options.shards).await?;
-    if options.workload.evicts() {
-        set_eviction(&env).await?;
+    if options.workload.allows_eviction() {
+        enable_eviction(&env).await?;
     }
-    say(options.quiet, &format!("{} nodes and {} shards are up", options.nodes, options.shards));
-    let recorder = recorder(&options.folder)?;
-    let machines = machines(&env, options.nodes);
-    let shared = Shared::new(
+    print_progress(options.quiet, &format!("{} nodes and {} shards are up", options.nodes, options.shards));
+    let recorder = create_recorder(&options.folder)?;
+    let machines = client_machines(&env, options.nodes);
+    let shared = WorkloadContext::new(
         Arc::clone(&recorder),
         machines.clone(),
         "r".to_owned(),
         options.seed,
-        options.workload.keys(options.shards, options.protocol),
+        options.workload.key_pool(options.shards, options.protocol),
     );
     let shared = Arc::new(shared.with_workload(options.workload, options.protocol, None));
-    let compare =
-        Compare::new(&shared.machines, &recorder, None).map_err(|error| cluster(&error))?;
+    let compare = ReplicaHashPoller::new(&shared.machines, &recorder, None).map_err(|error| cluster_error(&error))?;
     let testbed = Testbed::new(env, machines.clone(), observer.clone(), options.shards);
-    if schedule.kinds().contains(&Nemesis::OldDirectory) {
-        testbed.keep_directories()?;
+    if schedule.fault_kinds().contains(&FaultKind::OldDirectory) {
+        testbed.back_up_directories()?;
     }
-    let mut driver = Driver::new(testbed, Arc::clone(&recorder));
+    let mut driver = NemesisDriver::new(testbed, Arc::clone(&recorder));
     let worked = async {
-        let clients = options.workload.start(&shared, options.concurrency);
-        tokio::time::sleep(options.healthy).await;
+        let clients = options.workload.spawn_clients(&shared, options.concurrency);
+        tokio::time::sleep(options.fault_free_start).await;
         let ends = Instant::now() + options.time;
-        driver.follow(&schedule).await?;
+        driver.run_schedule(&schedule).await?;
         driver.wait_until(ends).await?;
-        driver.heal().await?;
-        let restless = driver.settle().await?;
-        let (left, observer, out) = left(&driver.testbed.env, &machines)?;
+        driver.heal_all().await?;
+        let restless = driver.wait_for_membership_settled().await?;
+        let (left, observer, out) = surviving_nodes(&driver.testbed.env, &machines)?;
         let served = wait_healthy(&observer, out).await.filter(|_| restless.is_none());
         // Nodes being ready does not mean that every shard has served a client yet.
-        tokio::time::sleep(options.healthy).await;
-        Workload::finish(&shared, clients).await;
-        say(options.quiet, "all is healed; every key is read through every node");
-        read_all(options, &shared, served.is_some()).await;
-        let compared = compare.settle(&observer, &left).await;
-        Ok::<_, RunError>((served, compared, restless))
+        tokio::time::sleep(options.fault_free_start).await;
+        WorkloadKind::stop_clients(&shared, clients).await;
+        print_progress(options.quiet, "all is healed; every key is read through every node");
+        run_final_reads(options, &shared, served.is_some()).await;
+        let compared = compare.poll_until_converged(&observer, &left).await;
+        Ok::<_, TestRunError>((served, compared, restless))
     };
     let (served, compared, restless) = tokio::select! {
         biased;
         worked = worked => worked?,
-        never = show(options.quiet, &shared.counts) => match never {},
-        never = compare.watch(options.shards) => match never {},
-        never = observer.watch_nodes(&machines), if changes_members => match never {},
+        never = show_live_counts(options.quiet, &shared.counts) => match never {},
+        never = compare.poll_continuously(options.shards) => match never {},
+        never = observer.poll_node_ids(&machines), if changes_members => match never {},
     };
     // Those that refuse to go on are not compared, nor those without a replica of anything.
     if !compared.is_empty() {
         settings.minima.nodes = compared;
-        write_json(&options.folder.join(SETTINGS), &json!(settings))?;
+        write_json(&options.folder.join(SETTINGS_FILE), &json!(settings))?;
     }
     outcome.served_after_ms = served.map(|after| u64::try_from(after.as_millis()).unwrap_or(0));
     outcome.restless = restless;
-    outcome.faults = driver.tally().clone();
-    finish(driver.testbed.env, options, &shared, &mut outcome).await?;
+    outcome.faults = driver.fault_counts().clone();
+    tear_down_and_save(driver.testbed.env, options, &shared, &mut outcome).await?;
     Ok(outcome)
 }
 
-async fn set_eviction(env: &Env) -> Result<(), RunError> {
-    let endpoints: Vec<_> = env.nodes.iter().map(Node::endpoint).collect();
-    let client = Client::new(&endpoints, None).map_err(|error| cluster(&error))?;
-    client.set_eviction(EVICTION).await.map_err(|error| cluster(&error))?;
+async fn enable_eviction(env: &TestEnvironment) -> Result<(), TestRunError> {
+    let endpoints: Vec<_> = env.nodes.iter().map(TestNodeProcess::http_endpoint).collect();
+    let client = Client::new(&endpoints, None).map_err(|error| cluster_error(&error))?;
+    client.set_eviction(CACHE_EVICTION_POLICY).await.map_err(|error| cluster_error(&error))?;
     Ok(())
 }
 
 /// Returns the machines that clients use. The first ones become nodes 1, 2 and so on at bootstrap.
-fn machines(env: &Env, founded: u32) -> Vec<Machine> {
-    let machine = |node: &Node| {
-        let id = node.place.id;
-        let mut machine = Machine::new((id <= founded).then_some(id), node.endpoint());
-        machine.redis = node.place.redis;
+fn client_machines(env: &TestEnvironment, founded: u32) -> Vec<TestMachine> {
+    let machine = |node: &TestNodeProcess| {
+        let id = node.config.id;
+        let mut machine = TestMachine::new((id <= founded).then_some(id), node.http_endpoint());
+        machine.redis = node.config.redis;
         machine
     };
     env.nodes.iter().map(machine).collect()
 }
 
 /// Returns the nodes that did not refuse to start, an observer of them, and how many refused.
-fn left(env: &Env, machines: &[Machine]) -> Result<(Vec<u32>, Observer, usize), RunError> {
-    let left = env.nodes.iter().zip(machines).filter(|(node, _)| node.refused.is_none());
+fn surviving_nodes(
+    env: &TestEnvironment,
+    machines: &[TestMachine],
+) -> Result<(Vec<u32>, ClusterObserver, usize), TestRunError> {
+    let left = env.nodes.iter().zip(machines).filter(|(node, _)| node.start_refusal.is_none());
     let left: Vec<_> = left.map(|(_, machine)| machine).collect();
     let endpoints: Vec<_> = left.iter().map(|machine| machine.endpoint.clone()).collect();
-    let observer = Observer::new(&endpoints, None).map_err(|error| cluster(&error))?;
-    let ids = left.iter().filter_map(|machine| machine.node()).collect();
+    let observer = ClusterObserver::new(&endpoints, None).map_err(|error| cluster_error(&error))?;
+    let ids = left.iter().filter_map(|machine| machine.node_id()).collect();
     Ok((ids, observer, machines.len() - left.len()))
 }
 
-/// Writes the schedule and the checker settings before the run starts.
-fn write_plan(options: &Options, schedule: &Schedule) -> Result<Settings, RunError> {
-    write_json(&options.folder.join(SCHEDULE), &json!(schedule))?;
-    let mut settings = options.settings(schedule);
+fn write_schedule_and_settings(
+    options: &TestRunOptions,
+    schedule: &FaultSchedule,
+) -> Result<CheckerSettings, TestRunError> {
+    write_json(&options.folder.join(SCHEDULE_FILE), &json!(schedule))?;
+    let mut settings = options.checker_settings(schedule);
     settings.minima.shards = options.shards;
     settings.minima.nodes = (1..=options.nodes).collect();
-    write_json(&options.folder.join(SETTINGS), &json!(settings))?;
+    write_json(&options.folder.join(SETTINGS_FILE), &json!(settings))?;
     Ok(settings)
 }
 
 /// Cleans up after earlier runs and creates the environment.
-async fn environment(options: &Options, schedule: &Schedule, spares: u32) -> Result<Env, RunError> {
-    if options.setup.kind == Kind::Netns {
-        for run in env::heal()? {
-            say(options.quiet, &format!("healed what the run {run} had left behind"));
+async fn create_environment(
+    options: &TestRunOptions,
+    schedule: &FaultSchedule,
+    spares: u32,
+) -> Result<TestEnvironment, TestRunError> {
+    if options.setup.environment == EnvironmentKind::Netns {
+        for run in env::clean_up_earlier_runs()? {
+            print_progress(options.quiet, &format!("healed what the run {run} had left behind"));
         }
     }
     let mut environment = options.environment.clone();
-    if options.workload.evicts() {
+    if options.workload.allows_eviction() {
         environment.push(("STEADFAST_MEMORY_MAX".to_owned(), CACHE_BYTES_MAX.to_string()));
     }
-    let plan = Plan {
-        kind: options.setup.kind,
+    let plan = EnvironmentSpec {
+        kind: options.setup.environment,
         nodes: options.nodes + spares,
         folder: options.folder.clone(),
         program: options.setup.program.clone(),
         environment,
-        commit_s: options.commit_s,
+        journal_commit_s: options.journal_commit_s,
         protocol: options.protocol,
     };
-    let mut env = Env::make(&plan).await?;
-    if schedule.kinds().into_iter().any(Nemesis::needs_clock) {
-        env.add_clocks()?;
+    let mut env = TestEnvironment::create(&plan).await?;
+    if schedule.fault_kinds().into_iter().any(FaultKind::needs_fake_clock) {
+        env.enable_fake_clocks()?;
     }
     Ok(env)
 }
 
 /// Reads every key through every node, with a time limit if some node is not serving.
-async fn read_all(options: &Options, shared: &Arc<Shared>, served: bool) {
-    let reading = options.workload.read_all(shared);
+async fn run_final_reads(options: &TestRunOptions, shared: &Arc<WorkloadContext>, served: bool) {
+    let reading = options.workload.run_final_reads(shared);
     if served {
         reading.await;
     } else {
-        drop(timeout(UNSERVED_READ_MAX, reading).await);
+        drop(timeout(DEGRADED_FINAL_READ_TIMEOUT, reading).await);
     }
 }
 
-/// Returns the faults that can be done here, and says which cannot.
-fn usable(options: &Options, outcome: &mut Outcome) -> Vec<Nemesis> {
+/// Returns the supported faults, and records the others.
+fn supported_faults(options: &TestRunOptions, outcome: &mut TestRunOutcome) -> Vec<FaultKind> {
     let mut usable = Vec::new();
     for &nemesis in &options.nemeses {
-        match options.setup.missing(nemesis) {
+        match options.setup.why_unsupported(nemesis) {
             Some(why) => {
-                say(options.quiet, &format!("skipped: {}: {why}", nemesis.name()));
+                print_progress(options.quiet, &format!("skipped: {}: {why}", nemesis.name()));
                 outcome.skipped.insert(nemesis.name(), why);
             }
             None => usable.push(nemesis),
@@ -383,183 +390,183 @@ fn usable(options: &Options, outcome: &mut Outcome) -> Vec<Nemesis> {
     usable
 }
 
-/// Stops the nodes, removes what they lived in, and writes down what came of it.
-async fn finish(
-    mut env: Env,
-    options: &Options,
-    shared: &Shared,
-    outcome: &mut Outcome,
-) -> Result<(), RunError> {
+async fn tear_down_and_save(
+    mut env: TestEnvironment,
+    options: &TestRunOptions,
+    shared: &WorkloadContext,
+    outcome: &mut TestRunOutcome,
+) -> Result<(), TestRunError> {
     // Concurrently: each may take seconds to drain its clients.
     for node in &mut env.nodes {
-        if !node.reap() {
+        if !node.reap_if_exited() {
             node.server.terminate();
         }
     }
     for node in &mut env.nodes {
-        let id = node.place.id;
-        if let Some(line) = &node.refused {
+        let id = node.config.id;
+        if let Some(line) = &node.start_refusal {
             outcome.refused.push(format!("n{id} refused to go on, as it must: {line}"));
-        } else if !node.server.is_down() && !node.end().await {
+        } else if !node.server.is_down() && !node.wait_for_shutdown().await {
             outcome.ended.push(format!("n{id}: did not stop as it should when asked to"));
         }
-        let ended =
-            node.ended.iter().map(|how| format!("n{id} ended by itself, {how}: see n{id}.log"));
+        let ended = node.unexpected_exits.iter().map(|how| format!("n{id} ended by itself, {how}: see n{id}.log"));
         outcome.ended.extend(ended);
         let log = node.server.whole_log();
         let panics = log.lines().filter(|line| line.contains("panicked"));
         outcome.panics.extend(panics.map(|line| format!("n{id}: {line}")));
     }
-    env.remove(false)?;
-    conclude(options, shared, outcome)
+    env.tear_down(false)?;
+    finish_history_and_save(options, shared, outcome)
 }
 
-fn conclude(options: &Options, shared: &Shared, outcome: &mut Outcome) -> Result<(), RunError> {
+fn finish_history_and_save(
+    options: &TestRunOptions,
+    shared: &WorkloadContext,
+    outcome: &mut TestRunOutcome,
+) -> Result<(), TestRunError> {
     let counts = &shared.counts;
     outcome.ok = counts.ok.load(Ordering::Relaxed);
     outcome.fail = counts.fail.load(Ordering::Relaxed);
     outcome.info = counts.info.load(Ordering::Relaxed);
-    let path = options.folder.join(HISTORY);
-    shared.recorder.end();
-    shared.recorder.finish().map_err(|why| RunError::File { path, why })?;
+    let path = options.folder.join(HISTORY_FILE);
+    shared.recorder.write_end_marker();
+    shared.recorder.finish().map_err(|why| TestRunError::File { path, why })?;
     let run = json!({ "options": options.to_json(), "outcome": outcome });
-    write_json(&options.folder.join(RUN), &run)
+    write_json(&options.folder.join(RUN_FILE), &run)
 }
 
-fn recorder(folder: &Path) -> Result<Arc<Recorder>, RunError> {
-    let path: PathBuf = folder.join(HISTORY);
-    Recorder::create(&path).map(Arc::new).map_err(|why| RunError::File { path, why })
+fn create_recorder(folder: &Path) -> Result<Arc<HistoryRecorder>, TestRunError> {
+    let path: PathBuf = folder.join(HISTORY_FILE);
+    HistoryRecorder::create(&path).map(Arc::new).map_err(|why| TestRunError::File { path, why })
 }
 
-fn write_json(path: &Path, value: &serde_json::Value) -> Result<(), RunError> {
+fn write_json(path: &Path, value: &serde_json::Value) -> Result<(), TestRunError> {
     let text = serde_json::to_string_pretty(value).expect("it becomes JSON") + "\n";
-    fs::write(path, text).map_err(|why| RunError::File { path: path.to_owned(), why })
+    fs::write(path, text).map_err(|why| TestRunError::File { path: path.to_owned(), why })
 }
 
 /// How long the nodes may take to come up, and to serve again.
-const SERVE_MAX: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts all nodes and makes a cluster of the first so many. The others wait.
-async fn create_cluster(env: &mut Env, count: u32, shards: u32) -> Result<Observer, RunError> {
+async fn create_cluster(env: &mut TestEnvironment, count: u32, shards: u32) -> Result<ClusterObserver, TestRunError> {
     for node in &mut env.nodes {
-        let id = node.place.id;
-        node.start()
-            .map_err(|error| RunError::Cluster(format!("n{id} does not start: {error}")))?;
+        let id = node.config.id;
+        node.start().map_err(|error| TestRunError::Cluster(format!("n{id} does not start: {error}")))?;
     }
-    let endpoints: Vec<_> = env.nodes.iter().map(Node::endpoint).collect();
-    let client = Client::new(&endpoints, None).map_err(|error| cluster(&error))?;
+    let endpoints: Vec<_> = env.nodes.iter().map(TestNodeProcess::http_endpoint).collect();
+    let client = Client::new(&endpoints, None).map_err(|error| cluster_error(&error))?;
     let nodes = env.nodes.iter().take(count as usize);
-    let nodes = nodes.map(|node| node.place.advertise_peer.to_string()).collect();
+    let nodes = nodes.map(|node| node.config.advertise_peer.to_string()).collect();
     let request = InitRequest { nodes, shards, replicas: REPLICAS_DEFAULT };
     let servers: Vec<_> = env.nodes.iter().map(|node| &node.server).collect();
-    match wait_until_ready(&servers, SERVE_MAX, async || client.init(&request).await).await {
+    match wait_until_ready(&servers, STARTUP_TIMEOUT, async || client.init(&request).await).await {
         Ok(_) => {}
-        Err(NotReady::TimedOut(error)) => return Err(cluster(&error)),
-        Err(NotReady::Exited) => {
+        Err(ReadinessError::TimedOut(error)) => return Err(cluster_error(&error)),
+        Err(ReadinessError::Exited) => {
             let mut nodes = env.nodes.iter_mut();
-            let node = nodes.find_map(|node| node.reap().then_some(node)).expect("one has exited");
-            let (id, how, log) =
-                (node.place.id, node.ended.join(", "), node.server.log().display());
-            return Err(RunError::Cluster(format!("n{id} ended ({how}): see {log}")));
+            let node = nodes.find_map(|node| node.reap_if_exited().then_some(node)).expect("one has exited");
+            let (id, how, log) = (node.config.id, node.unexpected_exits.join(", "), node.server.log().display());
+            return Err(TestRunError::Cluster(format!("n{id} ended ({how}): see {log}")));
         }
     }
-    let observer = Observer::new(&endpoints, None).map_err(|error| cluster(&error))?;
+    let observer = ClusterObserver::new(&endpoints, None).map_err(|error| cluster_error(&error))?;
     match wait_healthy(&observer, 0).await {
         Some(_) => Ok(observer),
-        None => Err(RunError::Cluster(format!("not every node served within {SERVE_MAX:?}"))),
+        None => Err(TestRunError::Cluster(format!("not every node served within {STARTUP_TIMEOUT:?}"))),
     }
 }
 
-/// Waits until all nodes serve but `out`, which must not go on. Returns how long that took, or `None` if it did not come in time.
-async fn wait_healthy(observer: &Observer, out: usize) -> Option<Duration> {
+/// Waits until all but `out` nodes serve. Returns how long that took, or `None` on timeout.
+async fn wait_healthy(observer: &ClusterObserver, out: usize) -> Option<Duration> {
     let began = Instant::now();
     let is_healthy = async || observer.is_healthy(out).await.then(|| began.elapsed()).ok_or(());
-    wait_until_ready(&[], SERVE_MAX, is_healthy).await.ok()
+    wait_until_ready(&[], STARTUP_TIMEOUT, is_healthy).await.ok()
 }
 
-fn cluster(error: &dyn std::error::Error) -> RunError {
-    RunError::Cluster(format!("the cluster cannot be used: {error}"))
+fn cluster_error(error: &dyn std::error::Error) -> TestRunError {
+    TestRunError::Cluster(format!("the cluster cannot be used: {error}"))
 }
 
-/// Runs against an existing cluster. The only fault is leadership transfer.
-pub(crate) async fn run_existing(
-    options: &Options,
+/// The only fault is leadership transfer.
+pub(crate) async fn run_on_existing_cluster(
+    options: &TestRunOptions,
     endpoints: &[String],
-) -> Result<Outcome, RunError> {
+) -> Result<TestRunOutcome, TestRunError> {
     let token = options.token.as_ref();
-    let client = workload::client(endpoints, None, token).map_err(|error| cluster(&error))?;
+    let client = workload::build_client(endpoints, None, token).map_err(|error| cluster_error(&error))?;
     let (mut targets, mut shards, mut known) = (Vec::new(), 0, Vec::new());
     for endpoint in client.endpoints() {
-        let view = client.view(endpoint).await.map_err(|error| cluster(&error))?;
-        let id = view.node.ok_or_else(|| {
-            RunError::Cluster(format!("the node at {endpoint} belongs to no cluster yet"))
-        })?;
+        let view = client.view(endpoint).await.map_err(|error| cluster_error(&error))?;
+        let id = view
+            .node
+            .ok_or_else(|| TestRunError::Cluster(format!("the node at {endpoint} belongs to no cluster yet")))?;
         shards = shards.max(u32::try_from(view.shards.len()).unwrap_or(u32::MAX));
-        targets.push(Machine::new(Some(id), endpoint.clone()));
+        targets.push(TestMachine::new(Some(id), endpoint.clone()));
         known.extend(view.nodes);
     }
     let nodes = u32::try_from(targets.len()).unwrap_or(u32::MAX);
-    let all = with_others(&client, &targets, &known).await;
-    let recorder = recorder(&options.folder)?;
+    let all = discover_machines(&client, &targets, &known).await;
+    let recorder = create_recorder(&options.folder)?;
     let reached: Vec<_> = all.iter().map(|node| node.endpoint.clone()).collect();
-    let observer = Observer::new(&reached, token).map_err(|error| cluster(&error))?;
-    let compare = Compare::new(&all, &recorder, token).map_err(|error| cluster(&error))?;
-    let ids: Vec<_> = all.iter().filter_map(Machine::node).collect();
+    let observer = ClusterObserver::new(&reached, token).map_err(|error| cluster_error(&error))?;
+    let compare = ReplicaHashPoller::new(&all, &recorder, token).map_err(|error| cluster_error(&error))?;
+    let ids: Vec<_> = all.iter().filter_map(TestMachine::node_id).collect();
     // A private key prefix, unique by seed and pid.
     let prefix = format!("jepsen/{:x}-{:x}/", options.seed, std::process::id());
-    say(options.quiet, &format!("keys begin with {prefix}, and are deleted in the end"));
-    let keys = options.workload.keys(shards, Protocol::Http);
-    let shared = Shared::new(Arc::clone(&recorder), targets, prefix, options.seed, keys);
-    let shared = shared.with_workload(options.workload, Protocol::Http, options.token.clone());
+    print_progress(options.quiet, &format!("keys begin with {prefix}, and are deleted in the end"));
+    let keys = options.workload.key_pool(shards, WorkloadProtocol::Http);
+    let shared = WorkloadContext::new(Arc::clone(&recorder), targets, prefix, options.seed, keys);
+    let shared = shared.with_workload(options.workload, WorkloadProtocol::Http, options.token.clone());
     let shared = Arc::new(shared);
     let schedule = options.schedule(&options.nemeses, nodes, shards);
-    write_json(&options.folder.join(SCHEDULE), &json!(schedule))?;
-    let mut settings = options.settings(&schedule);
-    write_json(&options.folder.join(SETTINGS), &json!(settings))?;
-    let mut outcome = Outcome::default();
+    write_json(&options.folder.join(SCHEDULE_FILE), &json!(schedule))?;
+    let mut settings = options.checker_settings(&schedule);
+    write_json(&options.folder.join(SETTINGS_FILE), &json!(settings))?;
+    let mut outcome = TestRunOutcome::default();
     let worked = async {
-        let clients = options.workload.start(&shared, options.concurrency);
+        let clients = options.workload.spawn_clients(&shared, options.concurrency);
         let ends = Instant::now() + options.time;
-        let (tried, bit) = follow(&schedule, &observer, &client, &recorder).await;
+        let (tried, bit) = run_transfer_schedule(&schedule, &observer, &client, &recorder).await;
         if 0 < tried {
-            outcome.faults.insert(Nemesis::Transfer.name(), Tally { tried, bit });
+            outcome.faults.insert(FaultKind::Transfer.name(), FaultCounts { tried, bit });
         }
         tokio::time::sleep_until(ends).await;
-        Workload::finish(&shared, clients).await;
-        options.workload.read_all(&shared).await;
-        compare.settle(&observer, &ids).await
+        WorkloadKind::stop_clients(&shared, clients).await;
+        options.workload.run_final_reads(&shared).await;
+        compare.poll_until_converged(&observer, &ids).await
     };
     settings.minima.nodes = tokio::select! {
         biased;
         asked = worked => asked,
-        never = show(options.quiet, &shared.counts) => match never {},
+        never = show_live_counts(options.quiet, &shared.counts) => match never {},
     };
-    write_json(&options.folder.join(SETTINGS), &json!(settings))?;
-    conclude(options, &shared, &mut outcome)?;
-    options.workload.clean(&shared, &client).await;
+    write_json(&options.folder.join(SETTINGS_FILE), &json!(settings))?;
+    finish_history_and_save(options, &shared, &mut outcome)?;
+    options.workload.delete_keys(&shared, &client).await;
     Ok(outcome)
 }
 
 /// Returns the nodes that were named, and those that they know and that can be reached from here:
 /// their replicas are compared, too.
-async fn with_others(client: &Client, named: &[Machine], known: &[NodeView]) -> Vec<Machine> {
+async fn discover_machines(client: &Client, named: &[TestMachine], known: &[NodeView]) -> Vec<TestMachine> {
     let mut all = named.to_vec();
     for node in known {
         let Some(endpoint) = node.http.clone() else { continue };
-        if all.iter().all(|target| target.node() != Some(node.id))
+        if all.iter().all(|target| target.node_id() != Some(node.id))
             && client.view(&endpoint).await.is_ok_and(|view| view.node == Some(node.id))
         {
-            all.push(Machine::new(Some(node.id), endpoint));
+            all.push(TestMachine::new(Some(node.id), endpoint));
         }
     }
     all
 }
 
 /// Interval between lines on a terminal, and elsewhere.
-const INTERVAL: Duration = Duration::from_secs(1);
-const INTERVAL_ELSEWHERE: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL_PIPED: Duration = Duration::from_secs(10);
 
-fn say(quiet: bool, text: &str) {
+fn print_progress(quiet: bool, text: &str) {
     if quiet {
         return;
     }
@@ -567,22 +574,19 @@ fn say(quiet: bool, text: &str) {
     drop(writeln!(std::io::stderr(), "{clear}{text}"));
 }
 
-/// Shows the counts until dropped.
-async fn show(quiet: bool, counts: &Counts) -> std::convert::Infallible {
+/// Runs until dropped.
+async fn show_live_counts(quiet: bool, counts: &OutcomeCounters) -> std::convert::Infallible {
     if quiet {
         return std::future::pending().await;
     }
     let terminal = std::io::stderr().is_terminal();
-    let interval = if terminal { INTERVAL } else { INTERVAL_ELSEWHERE };
+    let interval = if terminal { PROGRESS_INTERVAL } else { PROGRESS_INTERVAL_PIPED };
     let began = Instant::now();
     loop {
         tokio::time::sleep(interval).await;
         let count = |count: &std::sync::atomic::AtomicU64| count.load(Ordering::Relaxed);
         let (ok, fail, info) = (count(&counts.ok), count(&counts.fail), count(&counts.info));
-        let line = format!(
-            "  {:>4} s  {ok} ok, {fail} failed, {info} of unknown outcome",
-            began.elapsed().as_secs()
-        );
+        let line = format!("  {:>4} s  {ok} ok, {fail} failed, {info} of unknown outcome", began.elapsed().as_secs());
         let (before, after) = if terminal { ("\r\x1b[K", "") } else { ("", "\n") };
         let mut stderr = std::io::stderr();
         drop(write!(stderr, "{before}{line}{after}").and_then(|()| stderr.flush()));
@@ -592,39 +596,39 @@ async fn show(quiet: bool, counts: &Counts) -> std::convert::Infallible {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::probe::Probe;
+    use crate::probe::HostFaultSupport;
 
-    fn demanded(nemeses: &[Nemesis], seconds: u64) -> Minima {
-        let (probe, program) = (Probe::default(), "/nowhere".into());
-        let setup = Setup { kind: Kind::Local, probe, program };
-        let options = Options::new(setup, Workload::Set, 1, "/nowhere".into());
-        let options = Options { nemeses: nemeses.to_vec(), shards: 1, ..options };
-        let usable: Vec<_> = nemeses.iter().copied().filter(|it| !it.needs_disk()).collect();
-        let schedule = Schedule::draw(&usable, 3, 1, seconds * 1000, 1);
-        options.settings(&schedule).minima
+    fn required_coverage(nemeses: &[FaultKind], seconds: u64) -> CoverageMinimums {
+        let (support, program) = (HostFaultSupport::default(), "/nowhere".into());
+        let setup = HarnessSetup { environment: EnvironmentKind::Local, support, program };
+        let options = TestRunOptions::new(setup, WorkloadKind::Set, 1, "/nowhere".into());
+        let options = TestRunOptions { nemeses: nemeses.to_vec(), shards: 1, ..options };
+        let usable: Vec<_> = nemeses.iter().copied().filter(|it| !it.needs_private_disk()).collect();
+        let schedule = FaultSchedule::generate(&usable, 3, 1, seconds * 1000, 1);
+        options.checker_settings(&schedule).minima
     }
 
-    fn faults(names: &[&str]) -> BTreeMap<String, u64> {
+    fn fault_minimums(names: &[&str]) -> BTreeMap<String, u64> {
         names.iter().map(|name| ((*name).to_owned(), 1)).collect()
     }
 
     #[test]
     fn coverage_demands_requested_faults_even_when_skipped() {
-        use Nemesis::{BitFlip, Kill, Membership, Partition, PowerCut, Truncate};
-        assert_eq!(demanded(&[], 10).faults, faults(&[]));
-        assert_eq!(demanded(&[Kill, PowerCut], 60).faults, faults(&["kill", "power-cut"]));
-        assert_eq!(demanded(&[Kill, Partition], 1).faults, faults(&["kill", "partition"]));
-        assert_eq!(demanded(&[Kill, Partition], 60).leader_changes, 1);
-        assert_eq!(demanded(&[Kill], 2).leader_changes, 0);
-        let changes = |nemeses: &[Nemesis]| {
-            let minima = demanded(nemeses, 60);
+        use FaultKind::{BitFlip, Kill, Membership, Partition, PowerCut, Truncate};
+        assert_eq!(required_coverage(&[], 10).faults, fault_minimums(&[]));
+        assert_eq!(required_coverage(&[Kill, PowerCut], 60).faults, fault_minimums(&["kill", "power-cut"]));
+        assert_eq!(required_coverage(&[Kill, Partition], 1).faults, fault_minimums(&["kill", "partition"]));
+        assert_eq!(required_coverage(&[Kill, Partition], 60).leader_changes, 1);
+        assert_eq!(required_coverage(&[Kill], 2).leader_changes, 0);
+        let changes = |nemeses: &[FaultKind]| {
+            let minima = required_coverage(nemeses, 60);
             (minima.changes, minima.changes_hit)
         };
         assert_eq!(changes(&[Kill]), (0, 0));
         assert_eq!(changes(&[Membership]), (1, 0));
         assert_eq!(changes(&[Membership, Kill]), (1, 1));
         // The second of these may find a node that is not there any more.
-        assert_eq!(demanded(&[BitFlip, Truncate], 60).faults.len(), 1);
-        assert_eq!(demanded(&[BitFlip, Truncate], 1).faults.len(), 2);
+        assert_eq!(required_coverage(&[BitFlip, Truncate], 60).faults.len(), 1);
+        assert_eq!(required_coverage(&[BitFlip, Truncate], 1).faults.len(), 2);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A test suite that finds nothing may be blind. So a build with the feature `mutants` can inject one of the faults
 //! below, selected per process by `STEADFAST_MUTANT`, and `steadfast jepsen mutants` must catch each. This list is
-//! complete: the feature changes nothing else, and without it [`Mutant::is_on`] is `false` at compile time, so the
+//! complete: the feature changes nothing else, and without it [`Mutant::is_enabled`] is `false` at compile time, so the
 //! compiler removes each fault with its check.
 //!
 //! A release build rejects the feature: it must never serve data. Tests honour the variable too, which shows the value
@@ -14,8 +14,7 @@ compile_error!(
      build it with `cargo build --features mutants`"
 );
 
-/// The environment variable that chooses one.
-pub const ENV: &str = "STEADFAST_MUTANT";
+pub const MUTANT_ENV_VAR: &str = "STEADFAST_MUTANT";
 
 /// Defines the mutants with their names and what each does.
 macro_rules! mutants {
@@ -27,16 +26,14 @@ macro_rules! mutants {
         }
 
         impl Mutant {
-            /// All of them.
             pub const ALL: &[Self] = &[$(Self::$mutant),*];
 
-            /// Returns its name.
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$mutant => $name),* }
             }
 
             /// Returns what it does wrong, in a line.
-            pub const fn lie(self) -> &'static str {
+            pub const fn description(self) -> &'static str {
                 match self { $(Self::$mutant => $lie),* }
             }
         }
@@ -68,66 +65,56 @@ mutants! {
 /// Why a process cannot run as the requested mutant. It must not start then: the caller would mistake a correct node
 /// for a broken one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum MutantSelectionError {
     /// There is none of that name.
     #[error(
-        "there is no mutant \"{asked}\", so nothing was started; set {ENV} to one of these, or \
+        "there is no mutant \"{asked}\", so nothing was started; set {MUTANT_ENV_VAR} to one of these, or \
          unset it:{}",
-        list()
+        format_mutant_list()
     )]
-    Unknown {
-        /// The name.
-        asked: String,
-    },
+    Unknown { asked: String },
     /// This build has none at all.
     #[error(
-        "{ENV} asks for the mutant \"{asked}\", but this build has none, so nothing was started; \
+        "{MUTANT_ENV_VAR} asks for the mutant \"{asked}\", but this build has none, so nothing was started; \
          build one that has by `cargo build --features mutants`, or unset the variable"
     )]
-    NotBuilt {
-        /// The name.
-        asked: String,
-    },
+    NotBuilt { asked: String },
 }
 
-fn list() -> String {
-    let line = |it: &Mutant| format!("\n  {:<24} {}", it.name(), it.lie());
+fn format_mutant_list() -> String {
+    let line = |it: &Mutant| format!("\n  {:<24} {}", it.name(), it.description());
     Mutant::ALL.iter().map(line).collect()
 }
 
 impl Mutant {
-    /// Returns the one that the environment names, if it names one.
-    ///
-    /// # Errors
-    ///
-    /// [`Refused`], if there is none of that name.
-    pub fn chosen() -> Result<Option<Self>, Refused> {
-        match std::env::var_os(ENV) {
-            Some(name) => Self::named(&name.to_string_lossy()).map(Some),
+    /// Returns the mutant that the environment names, if any. Fails if the name is unknown.
+    pub fn from_env() -> Result<Option<Self>, MutantSelectionError> {
+        match std::env::var_os(MUTANT_ENV_VAR) {
+            Some(name) => Self::from_name(&name.to_string_lossy()).map(Some),
             None => Ok(None),
         }
     }
 
-    fn named(name: &str) -> Result<Self, Refused> {
+    fn from_name(name: &str) -> Result<Self, MutantSelectionError> {
         let asked = name.to_owned();
         if !cfg!(feature = "mutants") {
-            return Err(Refused::NotBuilt { asked });
+            return Err(MutantSelectionError::NotBuilt { asked });
         }
         let found = Self::ALL.iter().find(|mutant| mutant.name() == name);
-        found.copied().ok_or(Refused::Unknown { asked })
+        found.copied().ok_or(MutantSelectionError::Unknown { asked })
     }
 
-    /// Returns whether this fault is enabled. The environment is read once.
+    /// The environment is read once.
     #[cfg(feature = "mutants")]
-    pub fn is_on(self) -> bool {
+    pub(crate) fn is_enabled(self) -> bool {
         static CHOSEN: std::sync::LazyLock<Option<Mutant>> =
-            std::sync::LazyLock::new(|| Mutant::chosen().unwrap_or(None));
+            std::sync::LazyLock::new(|| Mutant::from_env().unwrap_or(None));
         *CHOSEN == Some(self)
     }
 
-    /// Returns whether this fault is enabled: never in this build.
+    /// Never, in this build.
     #[cfg(not(feature = "mutants"))]
-    pub const fn is_on(self) -> bool {
+    pub const fn is_enabled(self) -> bool {
         false
     }
 }
@@ -137,17 +124,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_differ_and_an_unknown_one_lists_them() {
+    fn mutant_names_are_unique_and_listed_for_an_unknown_name() {
         let names: std::collections::BTreeSet<_> = Mutant::ALL.iter().map(|it| it.name()).collect();
         assert_eq!(names.len(), Mutant::ALL.len());
-        let error = Refused::Unknown { asked: "nonsense".to_owned() }.to_string();
+        let error = MutantSelectionError::Unknown { asked: "nonsense".to_owned() }.to_string();
         assert!(error.contains("\"nonsense\""), "{error}");
         assert!(names.iter().all(|name| error.contains(name)), "{error}");
     }
 
     #[test]
-    fn a_name_that_is_none_is_refused_by_every_build() {
-        let refused = Mutant::named("nonsense").expect_err("there is none").to_string();
+    fn unknown_mutant_name_is_refused_by_every_build() {
+        let refused = Mutant::from_name("nonsense").expect_err("there is none").to_string();
         let built = cfg!(feature = "mutants");
         assert_eq!(refused.contains("there is no mutant \"nonsense\""), built, "{refused}");
         assert_eq!(refused.contains("cargo build --features mutants"), !built, "{refused}");

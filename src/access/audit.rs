@@ -16,7 +16,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use serde::Serialize;
 use serde_json::{Value, json};
 use steadfast_raft::sys::clock::{Clock, SystemClock};
-use steadfast_state::permissions::Denied;
+use steadfast_state::permissions::AccessDenied;
 
 /// Maximum lines that wait to be written.
 const QUEUED_LINES_MAX: usize = 4_096;
@@ -28,7 +28,7 @@ const RECENT_MAX: usize = 128;
 
 /// Who did something.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Actor {
+pub(crate) struct AuditActor {
     /// `None`: not a known user.
     pub(crate) user: Option<String>,
     /// The name of the token that it logged in with.
@@ -37,11 +37,10 @@ pub(crate) struct Actor {
     pub(crate) source: IpAddr,
 }
 
-/// A denied request.
 #[derive(Clone, Debug)]
-pub(crate) struct Refused {
+pub(crate) struct DenialRecord {
     pub(crate) time_ms: u64,
-    pub(crate) actor: Actor,
+    pub(crate) actor: AuditActor,
     /// `auth`, `command`, `key` or `channel`.
     pub(crate) reason: &'static str,
     pub(crate) action: &'static str,
@@ -49,14 +48,14 @@ pub(crate) struct Refused {
 
 /// The audit log. By default it goes to standard error.
 #[derive(Debug, Default)]
-pub(crate) struct Audit {
+pub(crate) struct AuditLog {
     file: Option<SyncSender<String>>,
-    refusals: Mutex<Refusals>,
+    refusals: Mutex<RecentDenials>,
 }
 
 #[derive(Debug, Default)]
-struct Refusals {
-    recent: VecDeque<Refused>,
+struct RecentDenials {
+    recent: VecDeque<DenialRecord>,
     second: u64,
     written: u32,
     skipped: u64,
@@ -64,9 +63,9 @@ struct Refusals {
 
 /// A change in progress. It is logged on drop, so also if its client disconnects.
 #[derive(Debug)]
-pub(crate) struct Change<'a> {
-    audit: &'a Audit,
-    actor: &'a Actor,
+pub(crate) struct AuditedChange<'a> {
+    audit: &'a AuditLog,
+    actor: &'a AuditActor,
     action: String,
     /// `applied`, `not_applied`, or `unknown` until set.
     pub(crate) outcome: &'static str,
@@ -74,20 +73,20 @@ pub(crate) struct Change<'a> {
     pub(crate) detail: Option<String>,
 }
 
-impl Actor {
+impl AuditActor {
     pub(crate) fn unknown(source: IpAddr) -> Self {
         Self { user: None, token: None, source }
     }
 }
 
-impl Audit {
+impl AuditLog {
     /// Appends to a file. It is opened for each line, so it can be rotated by renaming it.
     pub(crate) fn to_file(path: PathBuf) -> io::Result<Self> {
-        open(&path)?;
+        open_for_append(&path)?;
         let (queue, lines) = sync_channel::<String>(QUEUED_LINES_MAX);
         std::thread::Builder::new().name("audit".to_owned()).spawn(move || {
             for line in lines {
-                if let Err(error) = open(&path).and_then(|mut it| it.write_all(line.as_bytes())) {
+                if let Err(error) = open_for_append(&path).and_then(|mut it| it.write_all(line.as_bytes())) {
                     tracing::warn!(%error, "the audit log cannot be written: {}", line.trim_end());
                 }
             }
@@ -95,72 +94,67 @@ impl Audit {
         Ok(Self { file: Some(queue), refusals: Mutex::default() })
     }
 
-    /// Starts recording a change.
-    pub(crate) fn change<'a>(&'a self, actor: &'a Actor, action: String) -> Change<'a> {
-        Change { audit: self, actor, action, outcome: "unknown", detail: None }
+    pub(crate) fn begin_change<'a>(&'a self, actor: &'a AuditActor, action: String) -> AuditedChange<'a> {
+        AuditedChange { audit: self, actor, action, outcome: "unknown", detail: None }
     }
 
-    /// Records that a user lacked a permission.
-    pub(super) fn denied(&self, actor: &Actor, denied: &Denied) {
+    pub(super) fn record_access_denied(&self, actor: &AuditActor, denied: &AccessDenied) {
         match denied {
-            Denied::Login => self.refused(actor, "auth", "AUTH"),
-            Denied::Command(action) => self.refused(actor, "command", action),
-            Denied::Key(action) => self.refused(actor, "key", action),
-            Denied::Channel(action) => self.refused(actor, "channel", action),
+            AccessDenied::Login => self.record_denial(actor, "auth", "AUTH"),
+            AccessDenied::Command(action) => self.record_denial(actor, "command", action),
+            AccessDenied::Key(action) => self.record_denial(actor, "key", action),
+            AccessDenied::Channel(action) => self.record_denial(actor, "channel", action),
         }
     }
 
-    /// Records a denial.
-    pub(crate) fn refused(&self, actor: &Actor, reason: &'static str, action: &'static str) {
-        let mut refusals = self.refusals();
+    pub(crate) fn record_denial(&self, actor: &AuditActor, reason: &'static str, action: &'static str) {
+        let mut refusals = self.lock_denials();
         // Under the lock, so that the times come in order.
         let time_ms = SystemClock.wall_ms();
-        let counted = refusals.count(Refused { time_ms, actor: actor.clone(), reason, action });
+        let counted = refusals.record(DenialRecord { time_ms, actor: actor.clone(), reason, action });
         drop(refusals);
         if let Some(skipped) = counted {
             let fields = json!({ "action": action, "reason": reason, "skipped": skipped });
-            self.write("refused", actor, &fields);
+            self.write_event("refused", actor, &fields);
         }
     }
 
-    /// Returns the latest refusals, the newest first.
-    pub(crate) fn recent(&self) -> Vec<Refused> {
-        self.refusals().recent.iter().cloned().collect()
+    /// Returns the latest denials, newest first.
+    pub(crate) fn recent_denials(&self) -> Vec<DenialRecord> {
+        self.lock_denials().recent.iter().cloned().collect()
     }
 
     /// Clears the recent denials. The log file is unaffected.
-    pub(crate) fn forget_recent(&self) {
-        self.refusals().recent.clear();
+    pub(crate) fn clear_recent(&self) {
+        self.lock_denials().recent.clear();
     }
 
-    fn write(&self, event: &str, actor: &Actor, fields: &Value) {
+    fn write_event(&self, event: &str, actor: &AuditActor, fields: &Value) {
         #[derive(Serialize)]
-        struct Line<'a> {
+        struct AuditLine<'a> {
             time_ms: u64,
             event: &'a str,
             #[serde(flatten)]
-            actor: &'a Actor,
+            actor: &'a AuditActor,
             #[serde(flatten)]
             fields: &'a Value,
         }
-        let line = Line { time_ms: SystemClock.wall_ms(), event, actor, fields };
+        let line = AuditLine { time_ms: SystemClock.wall_ms(), event, actor, fields };
         let line = serde_json::to_string(&line).expect("texts and numbers become JSON");
         let Some(file) = &self.file else { return tracing::info!(target: "audit", "{line}") };
-        if let Err(TrySendError::Full(line) | TrySendError::Disconnected(line)) =
-            file.try_send(line + "\n")
-        {
+        if let Err(TrySendError::Full(line) | TrySendError::Disconnected(line)) = file.try_send(line + "\n") {
             tracing::warn!("the audit log is behind: {}", line.trim_end());
         }
     }
 
-    fn refusals(&self) -> MutexGuard<'_, Refusals> {
+    fn lock_denials(&self) -> MutexGuard<'_, RecentDenials> {
         self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Refusals {
+impl RecentDenials {
     /// Counts a denial. If it is to be logged, returns how many before it were suppressed.
-    fn count(&mut self, refused: Refused) -> Option<u64> {
+    fn record(&mut self, refused: DenialRecord) -> Option<u64> {
         if self.second != refused.time_ms / 1_000 {
             (self.second, self.written) = (refused.time_ms / 1_000, 0);
         }
@@ -175,15 +169,14 @@ impl Refusals {
     }
 }
 
-impl Drop for Change<'_> {
+impl Drop for AuditedChange<'_> {
     fn drop(&mut self) {
-        let fields =
-            json!({ "action": self.action, "outcome": self.outcome, "detail": self.detail });
-        self.audit.write("change", self.actor, &fields);
+        let fields = json!({ "action": self.action, "outcome": self.outcome, "detail": self.detail });
+        self.audit.write_event("change", self.actor, &fields);
     }
 }
 
-fn open(path: &Path) -> io::Result<File> {
+fn open_for_append(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).mode(0o600).open(path)
 }
 
@@ -192,16 +185,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_of_refusals_is_counted_and_not_written() {
-        let (mut refusals, actor) = (Refusals::default(), Actor::unknown([127, 0, 0, 1].into()));
-        let mut count = |time_ms| {
-            refusals.count(Refused {
-                time_ms,
-                actor: actor.clone(),
-                reason: "auth",
-                action: "AUTH",
-            })
-        };
+    fn denial_logging_is_rate_limited() {
+        let (mut refusals, actor) = (RecentDenials::default(), AuditActor::unknown([127, 0, 0, 1].into()));
+        let mut count =
+            |time_ms| refusals.record(DenialRecord { time_ms, actor: actor.clone(), reason: "auth", action: "AUTH" });
         assert_eq!((1_000..2_000).filter_map(&mut count).count(), 20);
         assert_eq!([count(2_000), count(2_001)], [Some(980), Some(0)]);
         assert_eq!(refusals.recent.len(), RECENT_MAX);

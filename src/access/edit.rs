@@ -7,22 +7,22 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::service::Node;
-use steadfast_state::entry::access::{Grant, User, UserToken, Users};
-use steadfast_state::permissions::{Category, Need, Permission};
+use steadfast_state::entry::access::{RoleGrant, UserDirectory, UserRecord, UserToken};
+use steadfast_state::permissions::{AclCategory, CommandPermission, RequiredAccess};
 use tokio::time::Instant;
 
-use super::{DEFAULT_USER, Gate, secret};
+use super::{Authenticator, DEFAULT_USER, secret};
 
 /// A change. Not `Debug`, because it contains passwords.
-pub(crate) enum Edit<'a> {
+pub(crate) enum AclChange<'a> {
     /// Creates or replaces a role.
-    SetRole(&'a str, Grant),
+    SetRole(&'a str, RoleGrant),
     DeleteRole(&'a str),
     /// Changes a user, creating it without any rights if it is new.
     SetUser {
         name: &'a str,
         starts_enabled: bool,
-        edits: Vec<UserEdit>,
+        edits: Vec<UserChange>,
     },
     DeleteUser(&'a str),
     /// Adds a token. With an overlap it may replace one of the same name, which stays valid for at
@@ -38,8 +38,7 @@ pub(crate) enum Edit<'a> {
     },
 }
 
-/// A change of one user.
-pub(crate) enum UserEdit {
+pub(crate) enum UserChange {
     Enable(bool),
     Roles(BTreeSet<String>),
     AddPassword(Bytes),
@@ -48,12 +47,12 @@ pub(crate) enum UserEdit {
     /// Takes everything away: secrets, roles and rights.
     Reset,
     /// Changes what it is granted besides its roles.
-    Own(Box<dyn Fn(&mut Grant) + Send + Sync>),
+    EditGrant(Box<dyn Fn(&mut RoleGrant) + Send + Sync>),
 }
 
 /// Why a change failed or has an unknown outcome.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum EditError {
+pub(crate) enum AclChangeError {
     #[error("{0}")]
     Invalid(String),
     #[error("there is no {0} {1:?}")]
@@ -64,76 +63,71 @@ pub(crate) enum EditError {
     Request(#[from] RequestError),
 }
 
-impl Gate {
+impl Authenticator {
     /// Applies a change cluster-wide and returns the result.
-    pub(crate) async fn edit(
+    pub(crate) async fn change_acl(
         &self,
         node: &Node,
-        edit: &Edit<'_>,
+        edit: &AclChange<'_>,
         deadline: Instant,
-    ) -> Result<Users, EditError> {
+    ) -> Result<UserDirectory, AclChangeError> {
         loop {
-            let before = node.newest_users(deadline).await?;
+            let before = node.users_linearizable(deadline).await?;
             // Check against the latest users: the node that authenticated the caller may be behind.
-            let permission = Permission::new("ACL", Category::Admin, Need::Admin);
-            node.permit(|rights| rights.check(&permission, [])).map_err(RequestError::from)?;
-            let mut users = Users::clone(&before);
-            self.apply(edit, &mut users, node.wall_ms()).await?;
-            check(&users)?;
+            let permission = CommandPermission::new("ACL", AclCategory::Admin, RequiredAccess::Admin);
+            node.authorize(|rights| rights.check_access(&permission, [])).map_err(RequestError::from)?;
+            let mut users = UserDirectory::clone(&before);
+            self.apply_change(edit, &mut users, node.wall_ms()).await?;
+            validate_users(&users)?;
             if users == *before || node.replace_users(users.clone(), deadline).await? {
                 return Ok(users);
             }
         }
     }
 
-    async fn apply(
+    async fn apply_change(
         &self,
-        edit: &Edit<'_>,
-        users: &mut Users,
+        edit: &AclChange<'_>,
+        users: &mut UserDirectory,
         now_ms: u64,
-    ) -> Result<(), EditError> {
-        let missing = |kind, name: &str| EditError::NotFound(kind, name.to_owned());
+    ) -> Result<(), AclChangeError> {
+        let missing = |kind, name: &str| AclChangeError::NotFound(kind, name.to_owned());
         match *edit {
-            Edit::SetRole(name, ref grant) => {
-                users.roles.insert(checked_name(name)?, Arc::new(grant.clone()));
+            AclChange::SetRole(name, ref grant) => {
+                users.roles.insert(validate_name(name)?, Arc::new(grant.clone()));
             }
-            Edit::DeleteRole(name) => {
-                if let Some((user, _)) = users.users.iter().find(|(_, it)| it.roles.contains(name))
-                {
-                    let why =
-                        format!("the user {user} still has the role {name}: unassign it first");
-                    return Err(EditError::InUse(why));
+            AclChange::DeleteRole(name) => {
+                if let Some((user, _)) = users.users.iter().find(|(_, it)| it.roles.contains(name)) {
+                    let why = format!("the user {user} still has the role {name}: unassign it first");
+                    return Err(AclChangeError::InUse(why));
                 }
                 users.roles.remove(name).ok_or_else(|| missing("role", name))?;
             }
-            Edit::SetUser { name: DEFAULT_USER, .. } | Edit::DeleteUser(DEFAULT_USER) => {
-                let why =
-                    "the user `default` cannot be changed: its password is the nodes' --token-file";
-                return Err(EditError::Invalid(why.to_owned()));
+            AclChange::SetUser { name: DEFAULT_USER, .. } | AclChange::DeleteUser(DEFAULT_USER) => {
+                let why = "the user `default` cannot be changed: its password is the nodes' --token-file";
+                return Err(AclChangeError::Invalid(why.to_owned()));
             }
-            Edit::SetUser { name, starts_enabled, ref edits } => {
+            AclChange::SetUser { name, starts_enabled, ref edits } => {
                 // A mistyped name must not look like a successful lockout.
-                if starts_enabled
-                    && matches!(edits[..], [UserEdit::Enable(false)])
-                    && !users.users.contains_key(name)
+                if starts_enabled && matches!(edits[..], [UserChange::Enable(false)]) && !users.users.contains_key(name)
                 {
                     return Err(missing("user", name));
                 }
                 let new =
-                    User { is_enabled: starts_enabled, salt: secret::random(), ..User::default() };
-                let user = users.users.entry(checked_name(name)?).or_insert(new);
+                    UserRecord { is_enabled: starts_enabled, salt: secret::random_bytes(), ..UserRecord::default() };
+                let user = users.users.entry(validate_name(name)?).or_insert(new);
                 for edit in edits {
                     self.apply_to_user(edit, user).await?;
                 }
             }
-            Edit::DeleteUser(name) => {
+            AclChange::DeleteUser(name) => {
                 users.users.remove(name).ok_or_else(|| missing("user", name))?;
             }
-            Edit::AddToken { user, ref token, overlap_ms } => {
+            AclChange::AddToken { user, ref token, overlap_ms } => {
                 let user = users.users.get_mut(user).ok_or_else(|| missing("user", user))?;
                 add_token(user, token, overlap_ms, now_ms)?;
             }
-            Edit::RevokeToken { user, token } => {
+            AclChange::RevokeToken { user, token } => {
                 let user = users.users.get_mut(user).ok_or_else(|| missing("user", user))?;
                 if user.tokens.extract_if(.., |old| old.name == token).count() == 0 {
                     return Err(missing("token", token));
@@ -143,45 +137,44 @@ impl Gate {
         Ok(())
     }
 
-    async fn apply_to_user(&self, edit: &UserEdit, user: &mut User) -> Result<(), EditError> {
+    async fn apply_to_user(&self, edit: &UserChange, user: &mut UserRecord) -> Result<(), AclChangeError> {
         match edit {
-            UserEdit::Enable(is_enabled) => user.is_enabled = *is_enabled,
-            UserEdit::Roles(roles) => user.roles.clone_from(roles),
-            UserEdit::AddPassword(password) => {
+            UserChange::Enable(is_enabled) => user.is_enabled = *is_enabled,
+            UserChange::Roles(roles) => user.roles.clone_from(roles),
+            UserChange::AddPassword(password) => {
                 let max = limits::TOKEN_BYTES_MAX;
                 if !(1..=max).contains(&password.len()) {
-                    return Err(EditError::Invalid(format!("a password has 1 to {max} bytes")));
+                    return Err(AclChangeError::Invalid(format!("a password has 1 to {max} bytes")));
                 }
                 user.passwords.insert(self.passwords.hash(user.salt, password).await);
             }
-            UserEdit::RemovePassword(password) => {
+            UserChange::RemovePassword(password) => {
                 if !user.passwords.remove(&self.passwords.hash(user.salt, password).await) {
-                    return Err(EditError::Invalid("the user has no such password".to_owned()));
+                    return Err(AclChangeError::Invalid("the user has no such password".to_owned()));
                 }
             }
-            UserEdit::ClearPasswords => user.passwords.clear(),
-            UserEdit::Reset => *user = User { salt: user.salt, ..User::default() },
-            UserEdit::Own(change) => change(Arc::make_mut(&mut user.own)),
+            UserChange::ClearPasswords => user.passwords.clear(),
+            UserChange::Reset => *user = UserRecord { salt: user.salt, ..UserRecord::default() },
+            UserChange::EditGrant(change) => change(Arc::make_mut(&mut user.direct_grant)),
         }
         Ok(())
     }
 }
 
 fn add_token(
-    user: &mut User,
+    user: &mut UserRecord,
     token: &UserToken,
     overlap_ms: Option<u64>,
     now_ms: u64,
-) -> Result<(), EditError> {
-    let name = checked_name(&token.name)?;
+) -> Result<(), AclChangeError> {
+    let name = validate_name(&token.name)?;
     user.tokens.retain(|old| old.is_valid(now_ms));
-    let was_unlimited =
-        user.tokens.iter().any(|old| old.name == name && old.expires_at_ms.is_none());
+    let was_unlimited = user.tokens.iter().any(|old| old.name == name && old.expires_at_ms.is_none());
     for old in user.tokens.iter_mut().filter(|old| old.name == name) {
         let taken = || format!("the token {name} already exists: to rotate it, set an overlap");
-        let end_ms = now_ms + overlap_ms.ok_or_else(|| EditError::InUse(taken()))?;
+        let end_ms = now_ms + overlap_ms.ok_or_else(|| AclChangeError::InUse(taken()))?;
         if !was_unlimited && token.expires_at_ms.is_none() {
-            return Err(EditError::Invalid(format!(
+            return Err(AclChangeError::Invalid(format!(
                 "the token {name} expires, so its replacement needs a ttl too"
             )));
         }
@@ -192,40 +185,40 @@ fn add_token(
 }
 
 /// Rejects exceeded limits and unknown roles.
-fn check(users: &Users) -> Result<(), EditError> {
+fn validate_users(users: &UserDirectory) -> Result<(), AclChangeError> {
     let within = |count: usize, max: usize, what: &str| match count <= max {
         true => Ok(()),
-        false => Err(EditError::Invalid(format!("{count} {what} are too many: {max} at most"))),
+        false => Err(AclChangeError::Invalid(format!("{count} {what} are too many: {max} at most"))),
     };
     for user in users.users.values() {
         within(user.roles.len(), limits::USER_ITEMS_MAX, "roles of a user")?;
         within(user.passwords.len(), limits::USER_ITEMS_MAX, "passwords of a user")?;
         within(user.tokens.len(), limits::USER_ITEMS_MAX, "tokens of a user")?;
         if let Some(role) = user.roles.iter().find(|role| !users.roles.contains_key(*role)) {
-            return Err(EditError::NotFound("role", role.clone()));
+            return Err(AclChangeError::NotFound("role", role.clone()));
         }
     }
-    for grant in users.roles.values().chain(users.users.values().map(|user| &user.own)) {
-        within(grant.bytes(), limits::GRANT_BYTES_MAX, "bytes of prefixes and rules")?;
+    for grant in users.roles.values().chain(users.users.values().map(|user| &user.direct_grant)) {
+        within(grant.encoded_bytes(), limits::GRANT_BYTES_MAX, "bytes of prefixes and rules")?;
     }
-    within(users.bytes(), limits::USERS_BYTES_MAX, "bytes of users and roles")
+    within(users.encoded_bytes(), limits::USERS_BYTES_MAX, "bytes of users and roles")
 }
 
 /// Returns a name that is safe in paths, headers and terminals.
-fn checked_name(name: &str) -> Result<String, EditError> {
+fn validate_name(name: &str) -> Result<String, AclChangeError> {
     let max = limits::NAME_BYTES_MAX;
     let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte));
     if is_plain && name.len() <= max && name.starts_with(char::is_alphanumeric) {
         return Ok(name.to_owned());
     }
-    Err(EditError::Invalid(format!(
+    Err(AclChangeError::Invalid(format!(
         "a name has 1 to {max} of A-Z a-z 0-9 . _ - @, and begins with a letter or digit"
     )))
 }
 
 /// Parses a prefix, with an optional trailing star. All keys are `*`, never an empty string, which
 /// is usually an unset variable.
-pub(crate) fn prefix(text: &str) -> Result<String, EditError> {
+pub(crate) fn parse_prefix(text: &str) -> Result<String, AclChangeError> {
     let prefix = text.strip_suffix('*').unwrap_or(text);
     let why = match () {
         () if text.is_empty() => "a prefix is empty; all keys are `*`",
@@ -233,5 +226,5 @@ pub(crate) fn prefix(text: &str) -> Result<String, EditError> {
         () if limits::TEXT_BYTES_MAX < prefix.len() => "a prefix is longer than any key",
         () => return Ok(prefix.to_owned()),
     };
-    Err(EditError::Invalid(why.to_owned()))
+    Err(AclChangeError::Invalid(why.to_owned()))
 }

@@ -20,15 +20,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use steadfast_raft::node::api::Refusal;
+use steadfast_raft::node::api::RequestRefusal;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::access::Caller;
-use steadfast_state::entry::access::{SecretHash, User, UserToken, Users};
+use steadfast_raft::service::access::AuthenticatedCaller;
+use steadfast_state::entry::access::{SecretHash, UserDirectory, UserRecord, UserToken};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout};
 
-use self::audit::{Actor, Audit};
-use self::secret::Passwords;
+use self::audit::{AuditActor, AuditLog};
+use self::secret::PasswordHasher;
 
 pub(crate) mod audit;
 pub(crate) mod edit;
@@ -46,46 +46,41 @@ const TOKEN_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// Authenticates clients. Shared by all ports of a node.
 #[derive(Debug)]
-pub(crate) struct Gate {
-    pub(crate) audit: Arc<Audit>,
-    passwords: Passwords,
+pub(crate) struct Authenticator {
+    pub(crate) audit: Arc<AuditLog>,
+    passwords: PasswordHasher,
     /// Failed attempts per source and user.
-    guesses: Throttle,
+    guesses: LoginThrottle,
     /// Wasted password hashes per source.
-    hashes: Throttle,
+    hashes: LoginThrottle,
 }
 
-/// A client that has logged in.
 #[derive(Clone, Debug)]
-pub(crate) struct Login {
+pub(crate) struct ClientLogin {
     /// The node, restricted to this client's rights.
     pub(crate) node: Node,
-    pub(crate) actor: Actor,
+    pub(crate) actor: AuditActor,
 }
 
-/// Why a client is not logged in.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LoginError {
     #[error("the token or password is wrong, has expired, or its user is disabled")]
-    Wrong,
-    #[error(
-        "too many logins from this address have failed or are waiting; this one was not checked"
-    )]
+    WrongCredentials,
+    #[error("too many logins from this address have failed or are waiting; this one was not checked")]
     Throttled,
     #[error("this node knows no users yet: {0}")]
-    NotReady(Refusal),
+    NotReady(RequestRefusal),
 }
 
-impl Login {
-    /// Returns a login as [`DEFAULT_USER`].
-    pub(crate) fn of_default(node: &Node, source: IpAddr) -> Self {
-        let actor = Actor { user: Some(DEFAULT_USER.to_owned()), ..Actor::unknown(source) };
+impl ClientLogin {
+    pub(crate) fn as_default_user(node: &Node, source: IpAddr) -> Self {
+        let actor = AuditActor { user: Some(DEFAULT_USER.to_owned()), ..AuditActor::unknown(source) };
         Self { node: node.clone(), actor }
     }
 
     /// Whether its user is still there and enabled, and its secret still valid.
     pub(crate) fn is_valid(&self) -> bool {
-        self.node.rights().is_ok()
+        self.node.caller_rights().is_ok()
     }
 }
 
@@ -94,10 +89,10 @@ pub(crate) fn has_no_secrets(node: &Node) -> bool {
     !node.token().is_set() && !node.users().is_ok_and(|users| !users.users.is_empty())
 }
 
-impl Gate {
-    pub(crate) fn new(audit: Audit) -> Self {
-        let (guesses, hashes) = (Throttle::new(), Throttle::new());
-        Self { audit: Arc::new(audit), passwords: Passwords::new(), guesses, hashes }
+impl Authenticator {
+    pub(crate) fn new(audit: AuditLog) -> Self {
+        let (guesses, hashes) = (LoginThrottle::new(), LoginThrottle::new());
+        Self { audit: Arc::new(audit), passwords: PasswordHasher::new(), guesses, hashes }
     }
 
     /// Checks a token, or a name with its password or one of its tokens.
@@ -107,15 +102,15 @@ impl Gate {
         source: IpAddr,
         name: Option<&[u8]>,
         secret: &[u8],
-    ) -> Result<Login, LoginError> {
+    ) -> Result<ClientLogin, LoginError> {
         // Clients configured with only a password send it as `default`, or with an empty name.
         let name = name.filter(|name| !name.is_empty() && *name != DEFAULT_USER.as_bytes());
-        if name.is_none() && node.token().is_set() && node.token().is(secret) {
-            return Ok(Login::of_default(node, source));
+        if name.is_none() && node.token().is_set() && node.token().matches(secret) {
+            return Ok(ClientLogin::as_default_user(node, source));
         }
         let users = match node.users() {
             Ok(users) => users,
-            Err(why) if node.cluster().is_some() => return Err(LoginError::NotReady(why)),
+            Err(why) if node.cluster_id().is_some() => return Err(LoginError::NotReady(why)),
             Err(_no_cluster) => Arc::default(),
         };
         // Tokens cannot be guessed, so a valid one is never throttled for other clients' failures.
@@ -123,120 +118,113 @@ impl Gate {
         if let Some((owner, user, token)) = find_token(&users, &hash)
             && name.is_none_or(|name| name == owner.as_bytes())
         {
-            let actor =
-                Actor { user: Some(owner.clone()), token: Some(token.name.clone()), source };
-            if user.accepts(&hash, node.wall_ms()) {
-                return Ok(self.admit(node, actor, hash));
+            let actor = AuditActor { user: Some(owner.clone()), token: Some(token.name.clone()), source };
+            if user.accepts_secret(&hash, node.wall_ms()) {
+                return Ok(self.create_login(node, actor, hash));
             }
-            self.audit.refused(&actor, "auth", "AUTH");
-            return Err(LoginError::Wrong);
+            self.audit.record_denial(&actor, "auth", "AUTH");
+            return Err(LoginError::WrongCredentials);
         }
         let known = name.and_then(|name| users.users.get_key_value(str::from_utf8(name).ok()?));
         // Keep unknown names out of the log: one may be a misplaced password.
-        let actor = Actor { user: known.map(|(name, _)| name.clone()), ..Actor::unknown(source) };
+        let actor = AuditActor { user: known.map(|(name, _)| name.clone()), ..AuditActor::unknown(source) };
         let checked = if name.is_some() {
             let checking = self.check_password(&actor, known.map(|(_, user)| user), secret);
             timeout(PASSWORD_WAIT_MAX, checking).await.unwrap_or(Err(LoginError::Throttled))
         } else {
-            drop(timeout(TOKEN_WAIT_MAX, self.guesses.turn(source, None)).await);
-            Err(LoginError::Wrong)
+            drop(timeout(TOKEN_WAIT_MAX, self.guesses.acquire(source, None)).await);
+            Err(LoginError::WrongCredentials)
         };
-        let hash = checked.inspect_err(|_| self.audit.refused(&actor, "auth", "AUTH"))?;
-        Ok(self.admit(node, actor, hash))
+        let hash = checked.inspect_err(|_| self.audit.record_denial(&actor, "auth", "AUTH"))?;
+        Ok(self.create_login(node, actor, hash))
     }
 
     /// Returns the hash of a password, if it is one of the user's.
     async fn check_password(
         &self,
-        actor: &Actor,
-        user: Option<&User>,
+        actor: &AuditActor,
+        user: Option<&UserRecord>,
         password: &[u8],
     ) -> Result<SecretHash, LoginError> {
-        let is_right =
-            |hash: &_| user.is_some_and(|it| it.is_enabled && it.passwords.contains(hash));
+        let is_right = |hash: &_| user.is_some_and(|it| it.is_enabled && it.passwords.contains(hash));
         // An unknown user takes as long as a known one.
         let salt = user.map(|user| user.salt).unwrap_or_default();
         // A cached password is throttled too: a fast response would reveal a correct guess.
-        let guess = self.guesses.turn(actor.source, actor.user.as_deref()).await;
+        let guess = self.guesses.acquire(actor.source, actor.user.as_deref()).await;
         if let Some(hash) = self.passwords.cached(salt, password).filter(is_right) {
-            guess.succeeded();
+            guess.refund();
             return Ok(hash);
         }
-        let hashing = self.hashes.turn(actor.source, None).await;
+        let hashing = self.hashes.acquire(actor.source, None).await;
         let hash = self.passwords.hash(salt, password).await;
         if !is_right(&hash) {
-            return Err(LoginError::Wrong);
+            return Err(LoginError::WrongCredentials);
         }
         self.passwords.cache(salt, password, hash);
-        hashing.succeeded();
-        guess.succeeded();
+        hashing.refund();
+        guess.refund();
         Ok(hash)
     }
 
-    fn admit(&self, node: &Node, actor: Actor, secret: SecretHash) -> Login {
+    fn create_login(&self, node: &Node, actor: AuditActor, secret: SecretHash) -> ClientLogin {
         let (audit, audited) = (Arc::clone(&self.audit), actor.clone());
-        let caller = Caller {
+        let caller = AuthenticatedCaller {
             user: actor.user.clone().expect("only users have secrets"),
             secret,
-            on_denied: Box::new(move |denied| audit.denied(&audited, denied)),
+            on_denied: Box::new(move |denied| audit.record_access_denied(&audited, denied)),
         };
-        Login { node: node.acting_for(caller), actor }
+        ClientLogin { node: node.acting_for(caller), actor }
     }
 }
 
 /// Finds a token, valid or not, with its user's name and that user.
-fn find_token<'a>(
-    users: &'a Users,
-    hash: &SecretHash,
-) -> Option<(&'a String, &'a User, &'a UserToken)> {
-    users.users.iter().find_map(|(name, user)| {
-        Some((name, user, user.tokens.iter().find(|it| it.hash == *hash)?))
-    })
+fn find_token<'a>(users: &'a UserDirectory, hash: &SecretHash) -> Option<(&'a String, &'a UserRecord, &'a UserToken)> {
+    users.users.iter().find_map(|(name, user)| Some((name, user, user.tokens.iter().find(|it| it.hash == *hash)?)))
 }
 
-const LINES: u16 = 4_096;
+const BUCKETS: u16 = 4_096;
 /// The delay that a failure adds.
 const PENALTY: Duration = Duration::from_secs(1);
 /// How much delay a source may accumulate before it must wait.
 const CREDIT: Duration = Duration::from_secs(9);
 
 #[derive(Debug)]
-struct Throttle {
+struct LoginThrottle {
     hasher: RandomState,
     /// For each bucket, when its accumulated delay ends.
     buckets: Box<[Mutex<Instant>]>,
 }
 
 /// A permit for one attempt. Other attempts in its bucket wait until it is dropped.
-struct Attempt<'a>(MutexGuard<'a, Instant>);
+struct LoginPermit<'a>(MutexGuard<'a, Instant>);
 
-impl Throttle {
+impl LoginThrottle {
     fn new() -> Self {
         let now = Instant::now();
-        Self { hasher: RandomState::new(), buckets: (0..LINES).map(|_| Mutex::new(now)).collect() }
+        Self { hasher: RandomState::new(), buckets: (0..BUCKETS).map(|_| Mutex::new(now)).collect() }
     }
 
     /// Waits until `source` may make an attempt for this user.
-    async fn turn(&self, source: IpAddr, user: Option<&str>) -> Attempt<'_> {
+    async fn acquire(&self, source: IpAddr, user: Option<&str>) -> LoginPermit<'_> {
         let network = match source.to_canonical() {
             IpAddr::V4(address) => u128::from(address.to_bits()),
             // One host has a whole /64.
             IpAddr::V6(address) => address.to_bits() >> 64 << 64,
         };
-        let line = self.hasher.hash_one((network, user)) % u64::from(LINES);
+        let line = self.hasher.hash_one((network, user)) % u64::from(BUCKETS);
         let mut paid_at = self.buckets[usize::try_from(line).expect("a small number")].lock().await;
         let owed = paid_at.saturating_duration_since(Instant::now());
         if CREDIT < owed {
             sleep(owed - CREDIT).await;
         }
         *paid_at = Instant::now().max(*paid_at) + PENALTY;
-        Attempt(paid_at)
+        LoginPermit(paid_at)
     }
 }
 
-impl Attempt<'_> {
+impl LoginPermit<'_> {
     /// Refunds only this attempt's penalty, so a valid login buys no extra guesses.
-    fn succeeded(mut self) {
+    fn refund(mut self) {
         *self.0 -= PENALTY;
     }
 }

@@ -15,20 +15,20 @@ const MEMORY_KIB: u32 = 19 << 10;
 const PASSES: u32 = 2;
 /// Maximum concurrent password hashes, which bounds the memory and CPU that unauthenticated clients
 /// can use.
-const HASHES_AT_ONCE: usize = 1;
+const CONCURRENT_HASHES_MAX: usize = 1;
 /// Maximum cached hashes of correct passwords.
-const REMEMBERED_MAX: usize = 10_000;
+const CACHED_MAX: usize = 10_000;
 
 /// Hashes passwords and caches the correct ones, for clients that connect per request.
 #[derive(Debug)]
-pub(super) struct Passwords {
+pub(super) struct PasswordHasher {
     hashing: Arc<Semaphore>,
-    remembered: Mutex<BTreeMap<SecretHash, SecretHash>>,
+    verified: Mutex<BTreeMap<SecretHash, SecretHash>>,
 }
 
-impl Passwords {
+impl PasswordHasher {
     pub(super) fn new() -> Self {
-        Self { hashing: Arc::new(Semaphore::new(HASHES_AT_ONCE)), remembered: Mutex::default() }
+        Self { hashing: Arc::new(Semaphore::new(CONCURRENT_HASHES_MAX)), verified: Mutex::default() }
     }
 
     /// Hashes a password on a blocking thread.
@@ -50,25 +50,25 @@ impl Passwords {
 
     /// Returns the cached hash of a correct password.
     pub(super) fn cached(&self, salt: [u8; 16], password: &[u8]) -> Option<SecretHash> {
-        self.remembered().get(&hash_token(&[&salt, password].concat())).copied()
+        self.lock_cache().get(&hash_token(&[&salt, password].concat())).copied()
     }
 
     pub(super) fn cache(&self, salt: [u8; 16], password: &[u8], hash: SecretHash) {
-        let mut remembered = self.remembered();
-        if remembered.len() == REMEMBERED_MAX {
+        let mut remembered = self.lock_cache();
+        if remembered.len() == CACHED_MAX {
             remembered.clear();
         }
         remembered.insert(hash_token(&[&salt, password].concat()), hash);
     }
 
-    fn remembered(&self) -> MutexGuard<'_, BTreeMap<SecretHash, SecretHash>> {
-        self.remembered.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_cache(&self) -> MutexGuard<'_, BTreeMap<SecretHash, SecretHash>> {
+        self.verified.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Returns a new token: 256 random bits, with a prefix that secret scanners can detect.
 pub(crate) fn new_token() -> String {
-    format!("sft_{}", URL_SAFE_NO_PAD.encode(random::<32>()))
+    format!("sft_{}", URL_SAFE_NO_PAD.encode(random_bytes::<32>()))
 }
 
 /// Hashes a token. It is random, so a quick hash will do.
@@ -76,8 +76,7 @@ pub(crate) fn hash_token(token: &[u8]) -> SecretHash {
     SecretHash(Sha256::digest(token).into())
 }
 
-/// Returns cryptographically random bytes.
-pub(crate) fn random<const N: usize>() -> [u8; N] {
+pub(crate) fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).expect("the system gave randomness when the node started");
     bytes

@@ -2,12 +2,12 @@
 
 use std::process::ExitCode;
 
-use steadfast_cli::command::tool::Line;
-use steadfast_jepsen::command::{ABOUT, Command, HELP};
+use steadfast_cli::command::tool::ToolCommandLine;
+use steadfast_jepsen::command::{ABOUT, HELP, JepsenCommand};
 
 fn main() -> ExitCode {
-    let Line { globals, command, names_endpoints, .. } =
-        Line::<Command>::read("jepsen", ABOUT, HELP);
+    let ToolCommandLine { globals, command, names_endpoints, .. } =
+        ToolCommandLine::<JepsenCommand>::parse_or_exit("jepsen", ABOUT, HELP);
     // Only endpoints from the command line: a cluster named by the environment is not meant.
     command.run(&globals, names_endpoints.then_some(&globals.endpoints))
 }

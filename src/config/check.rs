@@ -6,32 +6,28 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use steadfast_codec::limits;
-use steadfast_raft::node::Settings;
-use steadfast_raft::sys::net::Address;
-use steadfast_raft::transport::token::Token;
+use steadfast_raft::node::NodeSettings;
+use steadfast_raft::sys::net::PeerAddress;
+use steadfast_raft::transport::token::ClusterToken;
 
 use super::error::ConfigError;
-use super::layer::Layer;
-use super::units::{Number, Size};
+use super::layer::ConfigLayer;
+use super::units::{ByteSizeSetting, IntegerSetting};
 
-/// Where clients are served, by default.
 const HTTP_DEFAULT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7301);
-/// Where peers are served, by default.
 const PEER_DEFAULT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7401);
 /// The conventional address for Redis clients.
-const REDIS_USUAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7501);
+const REDIS_CONVENTIONAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7501);
 /// The conventional address for Redis Cluster clients.
-const REDIS_CLUSTER_USUAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7601);
-/// Shortest time between heartbeats.
+const REDIS_CLUSTER_CONVENTIONAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 7601);
 const HEARTBEAT_MS_MIN: u64 = 10;
 /// Maximum election timeout: any longer looks like an outage to clients.
 const ELECTION_MS_MAX: u64 = 60_000;
 /// Fewest segments: the one being written, the one before it, and the reserved one.
 const SEGMENTS_MIN: u64 = 3;
-/// Maximum segments.
 const SEGMENTS_MAX: u64 = 4_096;
 /// By default log entries take at most 1/N of the memory limit.
-const LOG_MEMORY_PART: u64 = 8;
+const LOG_MEMORY_DIVISOR: u64 = 8;
 /// Lowest memory limit that can be set.
 const LIMIT_BYTES_MIN: u64 = 256 << 20;
 /// Minimum memory for keys and values.
@@ -41,29 +37,25 @@ const THREADS_MAX: usize = 64;
 /// Maximum default thread count: all threads share one log and one connection per peer.
 const THREADS_DEFAULT_MAX: NonZeroUsize = NonZeroUsize::new(16).expect("it is not 0");
 
-/// The settings of a node, checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Config {
-    /// The data directory.
+pub(crate) struct ValidatedConfig {
     pub(crate) data: PathBuf,
-    /// Where to listen for clients.
     pub(crate) http: SocketAddr,
-    /// Where to listen for peers.
     pub(crate) peer: SocketAddr,
     /// Where to listen for Redis clients, if anywhere.
     pub(crate) redis: Option<SocketAddr>,
     /// Where to listen for Redis Cluster clients, if anywhere.
     pub(crate) redis_cluster: Option<SocketAddr>,
     /// Where clients reach this node.
-    pub(crate) http_advertise: Address,
+    pub(crate) http_advertise: PeerAddress,
     /// Where peers reach this node.
-    pub(crate) peer_advertise: Address,
+    pub(crate) peer_advertise: PeerAddress,
     /// Seed addresses, for finding nodes that have moved.
-    pub(crate) seeds: Vec<Address>,
+    pub(crate) seeds: Vec<PeerAddress>,
     /// The node's failure domain, or empty for none. `None`: unchanged.
     pub(crate) zone: Option<String>,
     /// The cluster token, required of clients and peers.
-    pub(crate) token: Token,
+    pub(crate) token: ClusterToken,
     /// Where the audit log goes, if not to standard error.
     pub(crate) audit_log: Option<PathBuf>,
     /// How to speak TLS, if at all.
@@ -72,8 +64,7 @@ pub(crate) struct Config {
     pub(crate) memory_limit_bytes: Option<u64>,
     /// How many threads serve shards and connections.
     pub(crate) threads: NonZeroUsize,
-    /// Timers, sizes and bounds.
-    pub(crate) settings: Settings,
+    pub(crate) settings: NodeSettings,
 }
 
 /// How a node speaks TLS. All files are in PEM.
@@ -83,57 +74,54 @@ pub(crate) struct TlsSettings {
     pub(crate) key: PathBuf,
     pub(crate) ca: PathBuf,
     /// Whether clients must present a certificate.
-    pub(crate) client_certs: bool,
+    pub(crate) requires_client_certs: bool,
     /// Whether plaintext connections are also accepted.
     pub(crate) optional: bool,
 }
 
-impl Layer {
-    /// Fills in the defaults and checks everything.
-    pub(super) fn check(self, container_bytes: Option<u64>) -> Result<Config, ConfigError> {
-        let token = self.token_file.as_deref().map(token).transpose()?.unwrap_or_default();
-        let tls = self.tls()?;
+impl ConfigLayer {
+    pub(super) fn into_config(self, container_bytes: Option<u64>) -> Result<ValidatedConfig, ConfigError> {
+        let token = self.token_file.as_deref().map(read_token_file).transpose()?.unwrap_or_default();
+        let tls = self.tls_settings()?;
         let is_strict = tls.as_ref().is_some_and(|tls| !tls.optional);
         let open = token.is_set() || self.insecure.unwrap_or(false);
-        let peer = listen("peer", self.peer.as_deref(), PEER_DEFAULT, open || is_strict)?;
-        let open = open || is_strict && tls.as_ref().is_some_and(|tls| tls.client_certs);
-        let http = listen("http", self.http.as_deref(), HTTP_DEFAULT, open)?;
+        let peer = parse_listen_address("peer", self.peer.as_deref(), PEER_DEFAULT, open || is_strict)?;
+        let open = open || is_strict && tls.as_ref().is_some_and(|tls| tls.requires_client_certs);
+        let http = parse_listen_address("http", self.http.as_deref(), HTTP_DEFAULT, open)?;
         if http == peer {
             let allowed = "it must differ from http: each needs its own port".to_owned();
-            return Err(ConfigError::Refused { key: "peer", value: peer.to_string(), allowed });
+            return Err(ConfigError::InvalidValue { key: "peer", value: peer.to_string(), allowed });
         }
         let mut taken = vec![http, peer];
         let mut redis = |key, asked: Option<&str>, usual| {
             let Some(asked) = asked else { return Ok(None) };
-            let address = listen(key, Some(asked), usual, open)?;
+            let address = parse_listen_address(key, Some(asked), usual, open)?;
             if taken.contains(&address) {
-                let allowed =
-                    "this node already uses that address: each listener needs its own port"
-                        .to_owned();
-                return Err(ConfigError::Refused { key, value: address.to_string(), allowed });
+                let allowed = "this node already uses that address: each listener needs its own port".to_owned();
+                return Err(ConfigError::InvalidValue { key, value: address.to_string(), allowed });
             }
             taken.push(address);
             Ok(Some(address))
         };
         let (plain, cluster) = (self.redis.as_deref(), self.redis_cluster.as_deref());
-        let plain = redis("redis", plain, REDIS_USUAL)?;
-        let redis_cluster = redis("redis_cluster", cluster, REDIS_CLUSTER_USUAL)?;
-        let http_advertise = advertise("advertise_http", self.advertise_http.as_deref(), http)?;
-        let peer_advertise = advertise("advertise_peer", self.advertise_peer.as_deref(), peer)?;
-        let limit = self.memory_limit.map(|Size(bytes)| bytes);
-        at_least(
+        let plain = redis("redis", plain, REDIS_CONVENTIONAL)?;
+        let redis_cluster = redis("redis_cluster", cluster, REDIS_CLUSTER_CONVENTIONAL)?;
+        let http_advertise = parse_advertise_address("advertise_http", self.advertise_http.as_deref(), http)?;
+        let peer_advertise = parse_advertise_address("advertise_peer", self.advertise_peer.as_deref(), peer)?;
+        let limit = self.memory_limit.map(|ByteSizeSetting(bytes)| bytes);
+        check_at_least(
             "memory_limit",
             limit.unwrap_or(u64::MAX),
             LIMIT_BYTES_MIN,
             "256MiB; memory_max limits only the data",
         )?;
         let memory_limit_bytes = limit.into_iter().chain(container_bytes).min();
-        let settings = self.settings(memory_limit_bytes)?;
-        let seeds = seeds(&self.seeds.unwrap_or_default())?;
-        let zone = self.zone.map(zone).transpose()?;
+        let settings = self.node_settings(memory_limit_bytes)?;
+        let seeds = parse_seeds(&self.seeds.unwrap_or_default())?;
+        let zone = self.zone.map(validate_zone).transpose()?;
         let data = self.data.filter(|path| !path.as_os_str().is_empty());
         let data = data.ok_or(ConfigError::Missing { key: "data" })?;
-        Ok(Config {
+        Ok(ValidatedConfig {
             data,
             http,
             peer,
@@ -147,46 +135,42 @@ impl Layer {
             audit_log: self.audit_log,
             tls,
             memory_limit_bytes,
-            threads: threads(self.threads)?,
+            threads: thread_count(self.threads)?,
             settings,
         })
     }
 
-    /// Puts the settings for TLS together.
-    fn tls(&self) -> Result<Option<TlsSettings>, ConfigError> {
+    fn tls_settings(&self) -> Result<Option<TlsSettings>, ConfigError> {
         let set = |path: &Option<PathBuf>| path.clone().filter(|path| !path.as_os_str().is_empty());
         let (cert, key, ca) = (set(&self.tls_cert), set(&self.tls_key), set(&self.tls_ca));
-        let client_certs = self.tls_client_certs.unwrap_or(false);
+        let requires_client_certs = self.tls_client_certs.unwrap_or(false);
         let optional = self.tls_optional.unwrap_or(false);
         let (Some(cert), Some(ca)) = (&cert, &ca) else {
             let named = [
                 ("tls_cert", cert.is_some()),
                 ("tls_key", key.is_some()),
                 ("tls_ca", ca.is_some()),
-                ("tls_client_certs", client_certs),
+                ("tls_client_certs", requires_client_certs),
                 ("tls_optional", optional),
             ];
             let Some((key, _)) = named.into_iter().find(|(_, is_set)| *is_set) else {
                 return Ok(None);
             };
             let missing = if cert.is_none() { "tls_cert" } else { "tls_ca" };
-            let allowed = format!(
-                "it also needs {missing}; `steadfast certs --help` shows how to create both"
-            );
-            return Err(ConfigError::Refused { key, value: "set".to_owned(), allowed });
+            let allowed = format!("it also needs {missing}; `steadfast certs --help` shows how to create both");
+            return Err(ConfigError::InvalidValue { key, value: "set".to_owned(), allowed });
         };
         let key = key.unwrap_or_else(|| cert.clone());
         let (cert, ca) = (cert.clone(), ca.clone());
-        Ok(Some(TlsSettings { cert, key, ca, client_certs, optional }))
+        Ok(Some(TlsSettings { cert, key, ca, requires_client_certs, optional }))
     }
 
     /// Checks the timers, sizes and bounds.
-    fn settings(&self, limit_bytes: Option<u64>) -> Result<Settings, ConfigError> {
-        let default = Settings::default();
+    fn node_settings(&self, limit_bytes: Option<u64>) -> Result<NodeSettings, ConfigError> {
+        let default = NodeSettings::default();
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let number =
-            |set: Option<Number>, default: u64| set.map_or(default, |Number(number)| number);
-        let bytes = |set: Option<Size>, default: u64| set.map_or(default, |Size(bytes)| bytes);
+        let number = |set: Option<IntegerSetting>, default: u64| set.map_or(default, |IntegerSetting(number)| number);
+        let bytes = |set: Option<ByteSizeSetting>, default: u64| set.map_or(default, |ByteSizeSetting(bytes)| bytes);
 
         let heartbeat = number(self.heartbeat_ms, ms(default.heartbeat));
         let election_min = number(self.election_ms_min, ms(default.election_min));
@@ -195,100 +179,85 @@ impl Layer {
         let segments = number(self.segments_max, default.segments_max as u64);
         let log_memory_min = 4 * limits::ENTRY_BYTES_MAX as u64;
         let log_memory = limit_bytes.map_or(default.log_memory_bytes_max, |limit| {
-            default.log_memory_bytes_max.min(limit / LOG_MEMORY_PART).max(log_memory_min)
+            default.log_memory_bytes_max.min(limit / LOG_MEMORY_DIVISOR).max(log_memory_min)
         });
         let log_memory = bytes(self.log_memory_bytes_max, log_memory);
-        let memory = limit_bytes
-            .map(|limit| crate::memory::data_bytes(limit, log_memory).max(MEMORY_BYTES_MIN));
+        let memory =
+            limit_bytes.map(|limit| crate::memory::default_memory_max(limit, log_memory).max(MEMORY_BYTES_MIN));
 
-        at_least("heartbeat_ms", heartbeat, HEARTBEAT_MS_MIN, "10 ms")?;
-        at_least("election_ms_min", election_min, heartbeat.saturating_mul(3), "3 heartbeats")?;
-        at_least(
-            "election_ms_max",
-            election_max,
-            election_min.saturating_add(1),
-            "election_ms_min + 1",
-        )?;
-        at_most("election_ms_max", election_max, ELECTION_MS_MAX, "a minute")?;
-        at_least("segment_bytes", segment, limits::SEGMENT_BYTES_MIN, "16MiB")?;
-        at_most("segment_bytes", segment, 1 << 30, "1GiB")?;
-        at_least(
-            "segments_max",
-            segments,
-            SEGMENTS_MIN,
-            "the current segment, the previous one and a spare",
-        )?;
-        at_most("segments_max", segments, SEGMENTS_MAX, "4096")?;
-        at_least("log_memory_bytes_max", log_memory, log_memory_min, "4 of the largest entries")?;
-        if let Some(Size(memory)) = self.memory_max {
-            at_least("memory_max", memory, MEMORY_BYTES_MIN, "1MiB, one value")?;
+        check_at_least("heartbeat_ms", heartbeat, HEARTBEAT_MS_MIN, "10 ms")?;
+        check_at_least("election_ms_min", election_min, heartbeat.saturating_mul(3), "3 heartbeats")?;
+        check_at_least("election_ms_max", election_max, election_min.saturating_add(1), "election_ms_min + 1")?;
+        check_at_most("election_ms_max", election_max, ELECTION_MS_MAX, "a minute")?;
+        check_at_least("segment_bytes", segment, limits::SEGMENT_BYTES_MIN, "16MiB")?;
+        check_at_most("segment_bytes", segment, 1 << 30, "1GiB")?;
+        check_at_least("segments_max", segments, SEGMENTS_MIN, "the current segment, the previous one and a spare")?;
+        check_at_most("segments_max", segments, SEGMENTS_MAX, "4096")?;
+        check_at_least("log_memory_bytes_max", log_memory, log_memory_min, "4 of the largest entries")?;
+        if let Some(ByteSizeSetting(memory)) = self.memory_max {
+            check_at_least("memory_max", memory, MEMORY_BYTES_MIN, "1MiB, one value")?;
         }
-        Ok(Settings {
+        Ok(NodeSettings {
             heartbeat: Duration::from_millis(heartbeat),
             election_min: Duration::from_millis(election_min),
             election_max: Duration::from_millis(election_max),
             segment_bytes: segment,
             segments_max: usize::try_from(segments).expect("checked against a small bound"),
             log_memory_bytes_max: log_memory,
-            memory_bytes_max: self.memory_max.map(|Size(bytes)| bytes).or(memory),
+            memory_bytes_max: self.memory_max.map(|ByteSizeSetting(bytes)| bytes).or(memory),
         })
     }
 }
 
 /// Returns the thread count. The default respects a container's CPU quota.
-fn threads(set: Option<Number>) -> Result<NonZeroUsize, ConfigError> {
-    let Some(Number(count)) = set else {
+fn thread_count(set: Option<IntegerSetting>) -> Result<NonZeroUsize, ConfigError> {
+    let Some(IntegerSetting(count)) = set else {
         let cores = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
         return Ok(cores.min(THREADS_DEFAULT_MAX));
     };
     let allowed = usize::try_from(count).ok().filter(|count| *count <= THREADS_MAX);
-    allowed.and_then(NonZeroUsize::new).ok_or_else(|| ConfigError::Refused {
+    allowed.and_then(NonZeroUsize::new).ok_or_else(|| ConfigError::InvalidValue {
         key: "threads",
         value: count.to_string(),
         allowed: format!("it must be 1 to {THREADS_MAX}; omit it for one per core"),
     })
 }
 
-fn at_least(key: &'static str, value: u64, min: u64, why: &str) -> Result<(), ConfigError> {
+fn check_at_least(key: &'static str, value: u64, min: u64, why: &str) -> Result<(), ConfigError> {
     if min <= value {
         return Ok(());
     }
     let allowed = format!("it must be at least {min} ({why})");
-    Err(ConfigError::Refused { key, value: value.to_string(), allowed })
+    Err(ConfigError::InvalidValue { key, value: value.to_string(), allowed })
 }
 
-fn at_most(key: &'static str, value: u64, max: u64, why: &str) -> Result<(), ConfigError> {
+fn check_at_most(key: &'static str, value: u64, max: u64, why: &str) -> Result<(), ConfigError> {
     if value <= max {
         return Ok(());
     }
     let allowed = format!("it must be at most {max} ({why})");
-    Err(ConfigError::Refused { key, value: value.to_string(), allowed })
+    Err(ConfigError::InvalidValue { key, value: value.to_string(), allowed })
 }
 
 /// Reads an address to listen at.
 ///
 /// Without a token anyone who reaches a port has full access, so a non-loopback address requires a
 /// token or the operator's explicit consent (`open`).
-fn listen(
+fn parse_listen_address(
     key: &'static str,
     set: Option<&str>,
     default: SocketAddr,
     open: bool,
 ) -> Result<SocketAddr, ConfigError> {
     let Some(text) = set else { return Ok(default) };
-    let refuse = |allowed: &str| ConfigError::Refused {
-        key,
-        value: text.to_owned(),
-        allowed: allowed.to_owned(),
-    };
+    let refuse = |allowed: &str| ConfigError::InvalidValue { key, value: text.to_owned(), allowed: allowed.to_owned() };
     let named = text.strip_prefix("localhost:").and_then(|port| port.parse().ok());
     let parsed = match named {
         Some(port) => Some(SocketAddr::from((Ipv4Addr::LOCALHOST, port))),
         None => text.parse().ok(),
     };
-    let address = parsed.ok_or_else(|| {
-        refuse("it must be an IP address and a port, such as 127.0.0.1:7301 or [::1]:7301")
-    })?;
+    let address =
+        parsed.ok_or_else(|| refuse("it must be an IP address and a port, such as 127.0.0.1:7301 or [::1]:7301"))?;
     if address.port() == 0 {
         return Err(refuse("it must have a fixed port, not 0, so that others can find this node"));
     }
@@ -302,9 +271,8 @@ fn listen(
     Ok(address)
 }
 
-/// Reads the token.
-fn token(path: &Path) -> Result<Token, ConfigError> {
-    let refuse = |why: String| ConfigError::Refused {
+fn read_token_file(path: &Path) -> Result<ClusterToken, ConfigError> {
+    let refuse = |why: String| ConfigError::InvalidValue {
         key: "token_file",
         value: path.display().to_string(),
         allowed: format!(
@@ -312,53 +280,45 @@ fn token(path: &Path) -> Result<Token, ConfigError> {
              and clients, and keep it private"
         ),
     };
-    let text =
-        std::fs::read(path).map_err(|error| refuse(format!("it cannot be read: {error}")))?;
-    Token::new(&text).map_err(|error| refuse(error.to_string()))
+    let text = std::fs::read(path).map_err(|error| refuse(format!("it cannot be read: {error}")))?;
+    ClusterToken::new(&text).map_err(|error| refuse(error.to_string()))
 }
 
-/// Reads the name of a zone.
-fn zone(name: String) -> Result<String, ConfigError> {
+fn validate_zone(name: String) -> Result<String, ConfigError> {
     let short = name.len() <= limits::ZONE_BYTES_MAX;
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
     if short && name.bytes().all(plain) {
         return Ok(name);
     }
     let most = limits::ZONE_BYTES_MAX;
-    let allowed =
-        format!("it must be at most {most} letters, digits, '.', '-' and '_', such as eu-west-1a");
-    Err(ConfigError::Refused { key: "zone", value: name, allowed })
+    let allowed = format!("it must be at most {most} letters, digits, '.', '-' and '_', such as eu-west-1a");
+    Err(ConfigError::InvalidValue { key: "zone", value: name, allowed })
 }
 
-/// Parses the seed addresses.
-fn seeds(texts: &[String]) -> Result<Vec<Address>, ConfigError> {
-    let texts: Vec<&str> =
-        texts.iter().map(|text| text.trim()).filter(|text| !text.is_empty()).collect();
-    let refuse = |value: &str, allowed: String| ConfigError::Refused {
-        key: "seeds",
-        value: value.to_owned(),
-        allowed,
-    };
+fn parse_seeds(texts: &[String]) -> Result<Vec<PeerAddress>, ConfigError> {
+    let texts: Vec<&str> = texts.iter().map(|text| text.trim()).filter(|text| !text.is_empty()).collect();
+    let refuse =
+        |value: &str, allowed: String| ConfigError::InvalidValue { key: "seeds", value: value.to_owned(), allowed };
     if limits::NODES_MAX < texts.len() {
         let allowed = format!("at most {} are allowed; one is enough", limits::NODES_MAX);
         return Err(refuse(&format!("{} addresses", texts.len()), allowed));
     }
-    let address = |text: &str| match host(text) {
-        Ok(_) => Ok(Address(text.to_owned())),
+    let address = |text: &str| match parse_host_port(text) {
+        Ok(_) => Ok(PeerAddress(text.to_owned())),
         Err(why) => Err(refuse(text, format!("{why} (a node's peer address)"))),
     };
     texts.into_iter().map(address).collect()
 }
 
 /// Parses the advertised address, by default the listen address.
-fn advertise(
+fn parse_advertise_address(
     key: &'static str,
     set: Option<&str>,
     listen: SocketAddr,
-) -> Result<Address, ConfigError> {
+) -> Result<PeerAddress, ConfigError> {
     let text = set.map_or_else(|| listen.to_string(), str::to_owned);
-    let refuse = |allowed: String| ConfigError::Refused { key, value: text.clone(), allowed };
-    let ip = host(&text).map_err(|why| refuse(format!("{why}, as others reach this node")))?;
+    let refuse = |allowed: String| ConfigError::InvalidValue { key, value: text.clone(), allowed };
+    let ip = parse_host_port(&text).map_err(|why| refuse(format!("{why}, as others reach this node")))?;
     if ip.is_some_and(|ip| ip.to_canonical().is_unspecified()) {
         let flag = key.replace('_', "-");
         return Err(refuse(format!(
@@ -366,11 +326,11 @@ fn advertise(
              DNS name"
         )));
     }
-    Ok(Address(text))
+    Ok(PeerAddress(text))
 }
 
 /// Validates `host:port`. Returns the IP address unless the host is a name.
-fn host(text: &str) -> Result<Option<IpAddr>, &'static str> {
+fn parse_host_port(text: &str) -> Result<Option<IpAddr>, &'static str> {
     let shape = "it must be HOST:PORT, such as db1.example:7401";
     let (host, port) = text.rsplit_once(':').ok_or(shape)?;
     if !matches!(port.parse::<u16>(), Ok(1..)) || port.starts_with('+') {
@@ -379,10 +339,7 @@ fn host(text: &str) -> Result<Option<IpAddr>, &'static str> {
     let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     let ip = bare.unwrap_or(host).parse::<IpAddr>().ok();
     let name = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
-    let well = if bare.is_some() {
-        ip.is_some_and(|ip| ip.is_ipv6())
-    } else {
-        !host.is_empty() && host.bytes().all(name)
-    };
+    let well =
+        if bare.is_some() { ip.is_some_and(|ip| ip.is_ipv6()) } else { !host.is_empty() && host.bytes().all(name) };
     if well { Ok(ip) } else { Err(shape) }
 }

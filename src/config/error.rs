@@ -16,5 +16,5 @@ pub(crate) enum ConfigError {
     )]
     Missing { key: &'static str },
     #[error("{key} = {value}: {allowed}")]
-    Refused { key: &'static str, value: String, allowed: String },
+    InvalidValue { key: &'static str, value: String, allowed: String },
 }

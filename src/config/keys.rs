@@ -2,164 +2,156 @@
 
 use std::ffi::OsString;
 
-/// What a variable of ours begins with.
-const PREFIX: &str = "STEADFAST_";
-/// The variable that names the settings file.
+const ENV_PREFIX: &str = "STEADFAST_";
 pub(super) const CONFIG_ENV: &str = "STEADFAST_CONFIG";
 /// Variables that other parts of the program read.
-const OTHERS: [&str; 5] = [
+const OTHER_VARIABLES: [&str; 5] = [
     crate::telemetry::ENV,
     "STEADFAST_ENDPOINTS",
     steadfast_cli::client::tls::CA_ENV,
     steadfast_cli::client::tls::CERT_ENV,
-    steadfast_raft::mutant::ENV,
+    steadfast_raft::mutant::MUTANT_ENV_VAR,
 ];
 /// Maximum edit distance for a suggestion.
 const TYPOS_MAX: usize = 2;
 
-/// A setting, as it is documented.
 #[cfg_attr(not(test), expect(dead_code, reason = "a test holds the documents to it"))]
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Key {
+pub(crate) struct SettingSpec {
     /// In the settings file; in capitals behind `STEADFAST_` in the environment.
     pub(crate) name: &'static str,
     /// Whether there is a flag of that name.
     pub(crate) flag: bool,
     pub(crate) default: &'static str,
-    /// What its value is.
+    /// The value's unit.
     pub(crate) unit: &'static str,
-    pub(crate) what: &'static str,
+    pub(crate) description: &'static str,
 }
 
-const fn flag(
+const fn setting_with_flag(
     name: &'static str,
     default: &'static str,
     unit: &'static str,
-    what: &'static str,
-) -> Key {
-    Key { name, flag: true, default, unit, what }
+    description: &'static str,
+) -> SettingSpec {
+    SettingSpec { name, flag: true, default, unit, description }
 }
 
-const fn no_flag(
+const fn setting_without_flag(
     name: &'static str,
     default: &'static str,
     unit: &'static str,
-    what: &'static str,
-) -> Key {
-    Key { name, flag: false, default, unit, what }
+    description: &'static str,
+) -> SettingSpec {
+    SettingSpec { name, flag: false, default, unit, description }
 }
 
 /// All settings, in the order in which they are documented.
-pub(crate) const KEYS: &[Key] = &[
-    flag("data", "none; required", "path", "the data directory"),
-    flag("http", "127.0.0.1:7301", "address", "listen address for HTTP clients"),
-    flag("peer", "127.0.0.1:7401", "address", "listen address for peers"),
-    flag(
+pub(crate) const SETTINGS: &[SettingSpec] = &[
+    setting_with_flag("data", "none; required", "path", "the data directory"),
+    setting_with_flag("http", "127.0.0.1:7301", "address", "listen address for HTTP clients"),
+    setting_with_flag("peer", "127.0.0.1:7401", "address", "listen address for peers"),
+    setting_with_flag(
         "redis",
         "none",
         "address",
         "listen address for [Redis clients](redis.md), usually 127.0.0.1:7501",
     ),
-    flag(
+    setting_with_flag(
         "redis_cluster",
         "none",
         "address",
         "listen address for [Redis Cluster clients](redis.md#ports), usually 127.0.0.1:7601; \
          use the same port offset from `http` on all nodes",
     ),
-    flag("advertise_http", "as `http`", "host:port", "address advertised to clients"),
-    flag("advertise_peer", "as `peer`", "host:port", "address advertised to peers"),
-    flag(
+    setting_with_flag("advertise_http", "as `http`", "host:port", "address advertised to clients"),
+    setting_with_flag("advertise_peer", "as `peer`", "host:port", "address advertised to peers"),
+    setting_with_flag(
         "seeds",
         "none",
         "host:port, ...",
         "peer addresses for finding nodes that have moved: any nodes, or a name that resolves to \
          all",
     ),
-    flag(
+    setting_with_flag(
         "zone",
         "unchanged; initially none",
         "text",
         "failure domain, such as a rack or availability zone: up to 63 letters, digits, `.`, `-` \
          and `_`; empty for none",
     ),
-    flag(
+    setting_with_flag(
         "insecure",
         "false",
         "true or false",
         "allow listening on non-loopback addresses without a token",
     ),
-    flag(
+    setting_with_flag(
         "token_file",
         "none",
         "path",
         "the [cluster token](security.md#cluster-token), required from clients and peers",
     ),
-    flag("audit_log", "standard error", "path", "the [audit log](security.md#audit-log) file"),
-    flag(
+    setting_with_flag("audit_log", "standard error", "path", "the [audit log](security.md#audit-log) file"),
+    setting_with_flag(
         "tls_cert",
         "none",
         "path",
         "this node's PEM certificate; enables [TLS](security.md#tls) on all ports",
     ),
-    flag("tls_key", "as `tls_cert`", "path", "the certificate's private key"),
-    flag("tls_ca", "none", "path", "trusted CAs for node and client certificates"),
-    flag(
+    setting_with_flag("tls_key", "as `tls_cert`", "path", "the certificate's private key"),
+    setting_with_flag("tls_ca", "none", "path", "trusted CAs for node and client certificates"),
+    setting_with_flag(
         "tls_client_certs",
         "false",
         "true or false",
         "require client certificates signed by a trusted CA",
     ),
-    flag(
+    setting_with_flag(
         "tls_optional",
         "false",
         "true or false",
         "also accept plaintext clients and peers, [while migrating to \
          TLS](security.md#enable-tls-on-a-running-cluster)",
     ),
-    flag(
+    setting_with_flag(
         "memory_limit",
         "the container or service limit, which also caps it; else none",
         "bytes",
         "process memory limit, [shared](memory.md) by data, log and clients; at least \
          256MiB",
     ),
-    flag(
+    setting_with_flag(
         "memory_max",
         "derived from `memory_limit`; else none",
         "bytes",
         "data size limit for all shards on this node; at the limit, writes that grow the data are \
          refused or [keys are evicted](memory.md#eviction); at least 1MiB",
     ),
-    flag(
+    setting_with_flag(
         "threads",
         "one per core, at most 16",
         "count",
         "[threads](operate.md#tuning) for shards and connections; 1 to 64",
     ),
-    no_flag("heartbeat_ms", "100", "milliseconds", "leader heartbeat interval; at least 10"),
-    no_flag(
-        "election_ms_min",
-        "400",
-        "milliseconds",
-        "minimum election timeout; at least 3 heartbeats",
-    ),
-    no_flag(
+    setting_without_flag("heartbeat_ms", "100", "milliseconds", "leader heartbeat interval; at least 10"),
+    setting_without_flag("election_ms_min", "400", "milliseconds", "minimum election timeout; at least 3 heartbeats"),
+    setting_without_flag(
         "election_ms_max",
         "600",
         "milliseconds",
         "maximum election timeout, at most a minute; also the lease: a node stays out of \
          elections this long after it starts",
     ),
-    no_flag("segment_bytes", "64MiB", "bytes", "log segment size; 16MiB to 1GiB"),
-    no_flag(
+    setting_without_flag("segment_bytes", "64MiB", "bytes", "log segment size; 16MiB to 1GiB"),
+    setting_without_flag(
         "segments_max",
         "32",
         "count",
         "segment count that forces shards pinning the oldest to snapshot (8 with little data or \
          disk space); at twice this, writes are refused",
     ),
-    no_flag(
+    setting_without_flag(
         "log_memory_bytes_max",
         "192MiB, at most an eighth of `memory_limit`",
         "bytes",
@@ -167,17 +159,15 @@ pub(crate) const KEYS: &[Key] = &[
     ),
 ];
 
-/// Returns the hint for an unknown key, or nothing.
-pub(super) fn hint(message: &str) -> String {
+pub(super) fn unknown_key_hint(message: &str) -> String {
     let unknown = message.strip_prefix("unknown field `").and_then(|rest| rest.split('`').next());
-    let meant = unknown.and_then(|unknown| nearest(unknown, KEYS.iter().map(|key| key.name)));
+    let meant = unknown.and_then(|unknown| closest_match(unknown, SETTINGS.iter().map(|key| key.name)));
     meant.map(|meant| format!("; did you mean `{meant}`?")).unwrap_or_default()
 }
 
-/// Returns the setting that a variable names.
-pub(super) fn key_of(variable: &str) -> Option<&'static Key> {
-    let name = variable.strip_prefix(PREFIX)?;
-    KEYS.iter().find(|key| key.name.to_uppercase() == name)
+pub(super) fn setting_for_variable(variable: &str) -> Option<&'static SettingSpec> {
+    let name = variable.strip_prefix(ENV_PREFIX)?;
+    SETTINGS.iter().find(|key| key.name.to_uppercase() == name)
 }
 
 /// Returns warnings about unknown variables with our prefix: all of them when a node starts,
@@ -185,21 +175,20 @@ pub(super) fn key_of(variable: &str) -> Option<&'static Key> {
 ///
 /// Kubernetes injects variables such as `STEADFAST_SERVICE_HOST` and `STEADFAST_PORT_7301_TCP` for
 /// a service called steadfast. Those are ignored.
-pub(crate) fn unknown(
+pub(crate) fn unknown_variable_warnings(
     environment: impl Iterator<Item = (OsString, OsString)>,
     is_node: bool,
 ) -> Vec<String> {
-    let own = KEYS.iter().map(|key| format!("{PREFIX}{}", key.name.to_uppercase()));
-    let others = OTHERS.iter().chain([&CONFIG_ENV]).map(|name| (*name).to_owned());
+    let own = SETTINGS.iter().map(|key| format!("{ENV_PREFIX}{}", key.name.to_uppercase()));
+    let others = OTHER_VARIABLES.iter().chain([&CONFIG_ENV]).map(|name| (*name).to_owned());
     let known: Vec<String> = own.chain(others).collect();
-    let ours = environment.filter_map(|(name, _)| {
-        name.to_str().filter(|name| name.starts_with(PREFIX)).map(str::to_owned)
-    });
+    let ours = environment
+        .filter_map(|(name, _)| name.to_str().filter(|name| name.starts_with(ENV_PREFIX)).map(str::to_owned));
     let is_service = |name: &str| name.split('_').any(|word| word == "SERVICE" || word == "PORT");
     ours.filter(|name| !known.contains(name) && !is_service(name))
         .filter_map(|name| {
             let says = format!("{name} is unknown and has no effect");
-            match nearest(&name, known.iter().map(String::as_str)) {
+            match closest_match(&name, known.iter().map(String::as_str)) {
                 Some(meant) => Some(format!("{says}; did you mean {meant}?")),
                 None => is_node.then_some(says),
             }
@@ -208,7 +197,7 @@ pub(crate) fn unknown(
 }
 
 /// Returns the likely intended name for a word in flag spelling, with typos, or truncated.
-fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+fn closest_match<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let word = word.replace('-', "_");
     let distance = |other: &str| match other.strip_prefix(&word) {
         Some(rest) if rest.starts_with('_') => 1,
@@ -221,31 +210,27 @@ fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a s
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Layer;
-    use crate::reference::check_table;
+    use crate::config::ConfigLayer;
+    use crate::reference::assert_doc_table_matches;
 
     #[test]
     fn documented_settings_match_the_code() {
-        let error = toml::from_str::<Layer>("nonsense = 1").expect_err("no such key").to_string();
+        let error = toml::from_str::<ConfigLayer>("nonsense = 1").expect_err("no such key").to_string();
         let expected = error.split("expected one of ").nth(1).expect("serde lists the keys");
         let mut known: Vec<_> = expected.split('`').skip(1).step_by(2).collect();
-        let mut listed: Vec<_> = KEYS.iter().map(|key| key.name).collect();
+        let mut listed: Vec<_> = SETTINGS.iter().map(|key| key.name).collect();
         known.sort_unstable();
         listed.sort_unstable();
         assert_eq!(listed, known);
-        let row = |key: &Key| {
-            let flag = if key.flag {
-                format!("<br>`--{}`", key.name.replace('_', "-"))
-            } else {
-                String::new()
-            };
-            let variable = format!("{PREFIX}{}", key.name.to_uppercase());
-            let Key { name, default, unit, what, .. } = *key;
-            [format!("`{name}`{flag}<br>`{variable}`"), unit.into(), default.into(), what.into()]
+        let row = |key: &SettingSpec| {
+            let flag = if key.flag { format!("<br>`--{}`", key.name.replace('_', "-")) } else { String::new() };
+            let variable = format!("{ENV_PREFIX}{}", key.name.to_uppercase());
+            let SettingSpec { name, default, unit, description, .. } = *key;
+            [format!("`{name}`{flag}<br>`{variable}`"), unit.into(), default.into(), description.into()]
         };
-        check_table("settings.md", "Node settings", KEYS.iter().map(row));
+        assert_doc_table_matches("settings.md", "Node settings", SETTINGS.iter().map(row));
         let document = include_str!("../../docs/reference/settings.md");
-        for variable in OTHERS.iter().chain([&CONFIG_ENV]) {
+        for variable in OTHER_VARIABLES.iter().chain([&CONFIG_ENV]) {
             let row = format!("\n| `{variable}` | ");
             assert!(document.contains(&row), "docs/reference/settings.md lacks {variable}");
         }
@@ -260,44 +245,38 @@ mod tests {
         ];
         for file in files {
             let words = file.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-            let named: Vec<_> = words.filter(|word| word.starts_with(PREFIX)).collect();
+            let named: Vec<_> = words.filter(|word| word.starts_with(ENV_PREFIX)).collect();
             assert!(1 < named.len());
             let variables = named.into_iter().map(|name| (name.into(), "x".into()));
-            assert_eq!(unknown(variables, true), [""; 0]);
+            assert_eq!(unknown_variable_warnings(variables, true), [""; 0]);
             assert!(file.contains(concat!("steadfast:", env!("CARGO_PKG_VERSION"))));
         }
-        toml::from_str::<Layer>(include_str!("../../deploy/steadfast.toml"))
-            .expect("good settings");
+        toml::from_str::<ConfigLayer>(include_str!("../../deploy/steadfast.toml")).expect("good settings");
         let all = include_str!("../../deploy/steadfast.toml").replace("\n#", "\n");
-        let settings =
-            all.lines().filter(|line| line.contains(" = ")).collect::<Vec<_>>().join("\n");
-        toml::from_str::<Layer>(&settings).expect("good settings once they are no remarks");
+        let settings = all.lines().filter(|line| line.contains(" = ")).collect::<Vec<_>>().join("\n");
+        toml::from_str::<ConfigLayer>(&settings).expect("good settings once they are no remarks");
     }
 
     #[test]
     fn misspelt_settings_get_suggestions() {
-        let said = |name: &str, is_node| unknown([(name.into(), "x".into())].into_iter(), is_node);
+        let said = |name: &str, is_node| unknown_variable_warnings([(name.into(), "x".into())].into_iter(), is_node);
         let one = |name: &str| said(name, false);
         assert!(one("STEADFAST_ENDPOINT")[0].contains("mean STEADFAST_ENDPOINTS?"));
         assert!(one("STEADFAST_TOKN_FILE")[0].contains("mean STEADFAST_TOKEN_FILE?"));
         assert!(one("STEADFAST_TOKEN")[0].contains("mean STEADFAST_TOKEN_FILE?"));
-        for fine in ["STEADFAST_ENDPOINTS", "STEADFAST_SERVICE_HOST", "STEADFAST_TEST_SEED", "PATH"]
-        {
+        for fine in ["STEADFAST_ENDPOINTS", "STEADFAST_SERVICE_HOST", "STEADFAST_TEST_SEED", "PATH"] {
             assert_eq!(one(fine), [""; 0], "{fine}");
         }
-        assert_eq!(
-            said("STEADFAST_VERSION", true),
-            ["STEADFAST_VERSION is unknown and has no effect"]
-        );
+        assert_eq!(said("STEADFAST_VERSION", true), ["STEADFAST_VERSION is unknown and has no effect"]);
         assert!(said("STEADFAST_MEMROY_MAX", true)[0].contains("mean STEADFAST_MEMORY_MAX?"));
         for fine in ["STEADFAST_DATA", "STEADFAST_LOG", "STEADFAST_PORT_7301_TCP_ADDR", "PATH"] {
             assert_eq!(said(fine, true), [""; 0], "{fine}");
         }
-        assert_eq!(hint("unknown field `memroy_max`, expected"), "; did you mean `memory_max`?");
-        assert_eq!(hint("unknown field `token`, expected"), "; did you mean `token_file`?");
-        let written_as_flag = hint("unknown field `log-memory-bytes-max`, expected");
+        assert_eq!(unknown_key_hint("unknown field `memroy_max`, expected"), "; did you mean `memory_max`?");
+        assert_eq!(unknown_key_hint("unknown field `token`, expected"), "; did you mean `token_file`?");
+        let written_as_flag = unknown_key_hint("unknown field `log-memory-bytes-max`, expected");
         assert_eq!(written_as_flag, "; did you mean `log_memory_bytes_max`?");
-        assert_eq!(hint("unknown field `colour`, expected"), "");
-        assert_eq!(hint("invalid type"), "");
+        assert_eq!(unknown_key_hint("unknown field `colour`, expected"), "");
+        assert_eq!(unknown_key_hint("invalid type"), "");
     }
 }

@@ -6,10 +6,9 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 
 use super::error::ConfigError;
-use super::keys::{CONFIG_ENV, hint, key_of};
-use super::units::{Number, Size};
+use super::keys::{CONFIG_ENV, setting_for_variable, unknown_key_hint};
+use super::units::{ByteSizeSetting, IntegerSetting};
 
-/// The long help text.
 pub(crate) const HELP: &str = "\
 Runs a node. The same command starts and restarts it.
 
@@ -34,7 +33,7 @@ SIGTERM transfers leadership and stops the node within 8 seconds; a second one s
 
 /// The flags of `steadfast start`.
 #[derive(Clone, Debug, Default, clap::Args)]
-pub(crate) struct Flags {
+pub(crate) struct ServerFlags {
     /// Read settings from this TOML file
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
@@ -42,13 +41,13 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "PID", hide = true)]
     pub(crate) parent: Option<i32>,
     #[command(flatten)]
-    pub(crate) layer: Layer,
+    pub(crate) layer: ConfigLayer,
 }
 
 /// What one source says. `None`: nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Layer {
+pub(crate) struct ConfigLayer {
     /// Data directory; created if its parent exists
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
@@ -79,7 +78,7 @@ pub(crate) struct Layer {
 
     /// Peer addresses for finding nodes that have moved: any nodes, or a name that resolves to all
     #[arg(long, value_name = "ADDR,...", value_delimiter = ',')]
-    #[serde(default, deserialize_with = "list_or_text")]
+    #[serde(default, deserialize_with = "deserialize_list")]
     pub(crate) seeds: Option<Vec<String>>,
 
     /// Failure domain, such as a rack or availability zone [default: unchanged]
@@ -88,7 +87,7 @@ pub(crate) struct Layer {
 
     /// Allow listening on non-loopback addresses without a token
     #[arg(long, num_args = 0, default_missing_value = "true")]
-    #[serde(default, deserialize_with = "bool_or_text")]
+    #[serde(default, deserialize_with = "deserialize_bool")]
     pub(crate) insecure: Option<bool>,
 
     /// The cluster token file. Its flag is global.
@@ -113,56 +112,55 @@ pub(crate) struct Layer {
 
     /// Require client certificates signed by a trusted CA
     #[arg(long, num_args = 0, default_missing_value = "true")]
-    #[serde(default, deserialize_with = "bool_or_text")]
+    #[serde(default, deserialize_with = "deserialize_bool")]
     pub(crate) tls_client_certs: Option<bool>,
 
     /// Also accept plaintext clients and peers, while migrating to TLS
     #[arg(long, num_args = 0, default_missing_value = "true")]
-    #[serde(default, deserialize_with = "bool_or_text")]
+    #[serde(default, deserialize_with = "deserialize_bool")]
     pub(crate) tls_optional: Option<bool>,
 
     /// Process memory limit, such as 4GiB, shared by data, log and clients [default: the
     /// container's limit]
     #[arg(long, value_name = "SIZE")]
-    pub(crate) memory_limit: Option<Size>,
+    pub(crate) memory_limit: Option<ByteSizeSetting>,
 
     /// Data size limit, such as 512MiB, at which writes are refused or keys evicted [default:
     /// derived from --memory-limit, or none]
     #[arg(long, value_name = "SIZE")]
-    pub(crate) memory_max: Option<Size>,
+    pub(crate) memory_max: Option<ByteSizeSetting>,
 
     /// Threads for shards and connections [default: one per core, at most 16]
     #[arg(long, value_name = "COUNT")]
-    pub(crate) threads: Option<Number>,
+    pub(crate) threads: Option<IntegerSetting>,
 
     /// Milliseconds between a leader's heartbeats.
     #[arg(skip)]
-    pub(crate) heartbeat_ms: Option<Number>,
+    pub(crate) heartbeat_ms: Option<IntegerSetting>,
     /// Minimum election timeout, in milliseconds.
     #[arg(skip)]
-    pub(crate) election_ms_min: Option<Number>,
+    pub(crate) election_ms_min: Option<IntegerSetting>,
     /// Maximum election timeout, in milliseconds.
     #[arg(skip)]
-    pub(crate) election_ms_max: Option<Number>,
+    pub(crate) election_ms_max: Option<IntegerSetting>,
     /// Log segment size, in bytes.
     #[arg(skip)]
-    pub(crate) segment_bytes: Option<Size>,
+    pub(crate) segment_bytes: Option<ByteSizeSetting>,
     /// Number of segments that forces shards to snapshot.
     #[arg(skip)]
-    pub(crate) segments_max: Option<Number>,
+    pub(crate) segments_max: Option<IntegerSetting>,
     /// Bytes of log entries kept in memory.
     #[arg(skip)]
-    pub(crate) log_memory_bytes_max: Option<Size>,
+    pub(crate) log_memory_bytes_max: Option<ByteSizeSetting>,
 }
 
-impl Layer {
-    /// Reads a TOML file.
+impl ConfigLayer {
     pub(super) fn from_file(path: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(path)
-            .map_err(|why| ConfigError::Unreadable { path: path.to_owned(), why })?;
+        let text =
+            std::fs::read_to_string(path).map_err(|why| ConfigError::Unreadable { path: path.to_owned(), why })?;
         toml::from_str(&text).map_err(|error| ConfigError::Malformed {
             origin: format!("the settings file {}", path.display()),
-            why: format!("{error}{}", hint(error.message())),
+            why: format!("{error}{}", unknown_key_hint(error.message())),
         })
     }
 
@@ -179,22 +177,21 @@ impl Layer {
                 config = Some(PathBuf::from(value));
                 continue;
             }
-            let Some(key) = key_of(name) else { continue };
+            let Some(key) = setting_for_variable(name) else { continue };
             let refuse = |why: String| ConfigError::Malformed { origin: name.to_owned(), why };
             let value = value.into_string();
-            let value =
-                value.map_err(|raw| refuse(format!("{} is not valid UTF-8", raw.display())))?;
+            let value = value.map_err(|raw| refuse(format!("{} is not valid UTF-8", raw.display())))?;
             let mut table = toml::Table::new();
             table.insert(key.name.to_owned(), value.into());
             let one = table.try_into::<Self>();
             let one = one.map_err(|error| refuse(error.message().to_owned()))?;
-            layer = layer.over(one);
+            layer = layer.merge_over(one);
         }
         Ok((layer, config))
     }
 
     /// Merges two sources, preferring this one over `below`.
-    pub(super) fn over(self, below: Self) -> Self {
+    pub(super) fn merge_over(self, below: Self) -> Self {
         Self {
             data: self.data.or(below.data),
             http: self.http.or(below.http),
@@ -227,9 +224,7 @@ impl Layer {
 }
 
 /// Parses a list: an array in the file, comma-separated in a variable.
-fn list_or_text<'de, D: serde::Deserializer<'de>>(
-    from: D,
-) -> Result<Option<Vec<String>>, D::Error> {
+fn deserialize_list<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged, expecting = "it must be a list of strings, or one comma-separated string")]
     enum ListOrText {
@@ -243,7 +238,7 @@ fn list_or_text<'de, D: serde::Deserializer<'de>>(
 }
 
 /// Parses a boolean: native in the file, any usual spelling in a variable.
-fn bool_or_text<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<bool>, D::Error> {
+fn deserialize_bool<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<bool>, D::Error> {
     let value = toml::Value::deserialize(from)?;
     let word = value.as_str().map_or_else(|| value.to_string(), str::to_lowercase);
     match word.as_str() {

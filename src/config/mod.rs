@@ -4,18 +4,18 @@
 //!   flags  >  environment (STEADFAST_...)  >  file (--config)  >  defaults
 //! ```
 //!
-//! All three sources fill the same [`Layer`], so a setting has one name and one meaning:
+//! All three sources fill the same [`ConfigLayer`], so a setting has one name and one meaning:
 //! `--memory-max 512MiB`, `STEADFAST_MEMORY_MAX=512MiB`, `memory_max = "512MiB"`. An unknown flag
 //! or file key is an error, so a typo cannot silently drop a limit. An unknown variable only warns,
 //! because images and scripts set some that are not meant for us.
 
 use std::ffi::OsString;
 
-pub(crate) use self::check::{Config, TlsSettings};
+pub(crate) use self::check::{TlsSettings, ValidatedConfig};
 pub(crate) use self::error::ConfigError;
-pub(crate) use self::keys::unknown;
-pub(crate) use self::layer::{Flags, HELP, Layer};
-pub(crate) use self::units::Size;
+pub(crate) use self::keys::unknown_variable_warnings;
+pub(crate) use self::layer::{ConfigLayer, HELP, ServerFlags};
+pub(crate) use self::units::ByteSizeSetting;
 
 mod check;
 mod error;
@@ -23,21 +23,21 @@ mod keys;
 mod layer;
 mod units;
 
-impl Config {
+impl ValidatedConfig {
     /// Puts the settings together and checks them.
     ///
     /// `environment` holds the process's variables, `container_bytes` its cgroup memory limit.
     pub(crate) fn load(
-        flags: Flags,
+        flags: ServerFlags,
         environment: impl Iterator<Item = (OsString, OsString)>,
         container_bytes: Option<u64>,
     ) -> Result<Self, ConfigError> {
-        let (from_environment, named) = Layer::from_environment(environment)?;
+        let (from_environment, named) = ConfigLayer::from_environment(environment)?;
         let from_file = match flags.config.or(named) {
-            Some(path) => Layer::from_file(&path)?,
-            None => Layer::default(),
+            Some(path) => ConfigLayer::from_file(&path)?,
+            None => ConfigLayer::default(),
         };
-        flags.layer.over(from_environment).over(from_file).check(container_bytes)
+        flags.layer.merge_over(from_environment).merge_over(from_file).into_config(container_bytes)
     }
 
     /// Returns the URL scheme advertised to clients. While TLS is optional, some may not trust the CA yet.
@@ -52,29 +52,29 @@ mod tests {
 
     use clap::Parser;
     use steadfast_codec::limits;
-    use steadfast_raft::node::Settings;
-    use steadfast_raft::sys::net::Address;
+    use steadfast_raft::node::NodeSettings;
+    use steadfast_raft::sys::net::PeerAddress;
 
     use super::*;
 
     #[derive(Debug, clap::Parser)]
     struct Start {
         #[command(flatten)]
-        flags: Flags,
+        flags: ServerFlags,
     }
 
     /// Loads settings from a file's text, variables and flags, where memory has no limit.
-    fn load(file: &str, environment: &[(&str, &str)], flags: &[&str]) -> Result<Config, String> {
-        load_in(None, file, environment, flags)
+    fn load_config(file: &str, environment: &[(&str, &str)], flags: &[&str]) -> Result<ValidatedConfig, String> {
+        load_in_container(None, file, environment, flags)
     }
 
     /// The same, with a cgroup memory limit.
-    fn load_in(
+    fn load_in_container(
         container_bytes: Option<u64>,
         file: &str,
         environment: &[(&str, &str)],
         flags: &[&str],
-    ) -> Result<Config, String> {
+    ) -> Result<ValidatedConfig, String> {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("steadfast.toml");
         std::fs::write(&path, file).expect("a new file");
@@ -82,16 +82,16 @@ mod tests {
         let arguments = config.iter().chain(flags).copied();
         let start = Start::try_parse_from(arguments).map_err(|error| error.to_string())?;
         let environment = environment.iter().map(|(name, value)| ((*name).into(), (*value).into()));
-        Config::load(start.flags, environment, container_bytes).map_err(|error| error.to_string())
+        ValidatedConfig::load(start.flags, environment, container_bytes).map_err(|error| error.to_string())
     }
 
     /// Loads settings from flags, and a data directory.
-    fn flags(flags: &[&str]) -> Result<Config, String> {
-        load("data = \"d\"", &[], flags)
+    fn config_from_flags(flags: &[&str]) -> Result<ValidatedConfig, String> {
+        load_config("data = \"d\"", &[], flags)
     }
 
     #[track_caller]
-    fn refused(result: Result<Config, String>, words: &[&str]) {
+    fn assert_config_error(result: Result<ValidatedConfig, String>, words: &[&str]) {
         let error = result.expect_err("a bad setting");
         for word in words {
             assert!(error.contains(word), "{word:?} is missing in: {error}");
@@ -100,19 +100,19 @@ mod tests {
 
     #[test]
     fn defaults_suit_one_machine() {
-        let config = flags(&[]).expect("defaults");
+        let config = config_from_flags(&[]).expect("defaults");
         assert_eq!(config.http.to_string(), "127.0.0.1:7301");
         assert_eq!(config.peer.to_string(), "127.0.0.1:7401");
-        assert_eq!(config.http_advertise, Address("127.0.0.1:7301".to_owned()));
-        assert_eq!(config.peer_advertise, Address("127.0.0.1:7401".to_owned()));
-        assert_eq!(config.settings, Settings::default());
+        assert_eq!(config.http_advertise, PeerAddress("127.0.0.1:7301".to_owned()));
+        assert_eq!(config.peer_advertise, PeerAddress("127.0.0.1:7401".to_owned()));
+        assert_eq!(config.settings, NodeSettings::default());
     }
 
     #[test]
-    fn flags_go_before_the_environment_and_that_before_the_file() {
+    fn flags_override_environment_which_overrides_file() {
         let file = "data = \"file\"\nmemory_max = \"1MiB\"\nsegments_max = 5";
         let heard = |environment: &[(&str, &str)], flags: &[&str]| {
-            let config = load(file, environment, flags).expect("good settings");
+            let config = load_config(file, environment, flags).expect("good settings");
             (config.data, config.settings.memory_bytes_max, config.settings.segments_max)
         };
         assert_eq!(heard(&[], &[]), ("file".into(), Some(1 << 20), 5));
@@ -151,13 +151,11 @@ mod tests {
             ("log_memory_bytes_max", "64MiB"),
         ];
         let file: String = settings.map(|(key, value)| format!("{key} = \"{value}\"\n")).concat();
-        let from_file = load(&file, &[], &[]).expect("good settings");
-        let variables =
-            settings.map(|(key, value)| (format!("STEADFAST_{}", key.to_uppercase()), value));
-        let variables: Vec<_> =
-            variables.iter().map(|(name, value)| (name.as_str(), *value)).collect();
-        assert_eq!(load("", &variables, &[]).expect("good settings"), from_file);
-        let expected = Settings {
+        let from_file = load_config(&file, &[], &[]).expect("good settings");
+        let variables = settings.map(|(key, value)| (format!("STEADFAST_{}", key.to_uppercase()), value));
+        let variables: Vec<_> = variables.iter().map(|(name, value)| (name.as_str(), *value)).collect();
+        assert_eq!(load_config("", &variables, &[]).expect("good settings"), from_file);
+        let expected = NodeSettings {
             heartbeat: Duration::from_millis(50),
             election_min: Duration::from_millis(200),
             election_max: Duration::from_millis(300),
@@ -167,17 +165,17 @@ mod tests {
             memory_bytes_max: Some(1 << 30),
         };
         assert_eq!((from_file.settings, from_file.zone.as_deref()), (expected, Some("eu-west-1a")));
-        assert_eq!(from_file.seeds, ["a:3", "b:4"].map(|seed| Address(seed.to_owned())));
+        assert_eq!(from_file.seeds, ["a:3", "b:4"].map(|seed| PeerAddress(seed.to_owned())));
     }
 
     #[test]
     fn unknown_keys_are_refused_with_their_name() {
-        refused(load("dta = \"d\"", &[], &[]), &["dta", "data"]);
-        refused(flags(&["--memroy-max", "1GiB"]), &["--memroy-max"]);
+        assert_config_error(load_config("dta = \"d\"", &[], &[]), &["dta", "data"]);
+        assert_config_error(config_from_flags(&["--memroy-max", "1GiB"]), &["--memroy-max"]);
     }
 
     #[test]
-    fn variables_that_are_not_settings_are_left_alone() {
+    fn unrelated_environment_variables_are_ignored() {
         let others = [
             ("STEADFAST_LOG", "debug"),
             ("STEADFAST_ENDPOINTS", "http://a:1"),
@@ -189,72 +187,64 @@ mod tests {
             ("STEADFAST_CONFIG", ""),
             ("PATH", "/bin"),
         ];
-        assert_eq!(load("data = \"d\"", &others, &[]), flags(&[]));
+        assert_eq!(load_config("data = \"d\"", &others, &[]), config_from_flags(&[]));
     }
 
     #[test]
-    fn the_file_can_come_from_the_environment_and_must_be_there() {
+    fn config_file_named_by_the_environment_must_exist() {
         let environment = [("STEADFAST_CONFIG".into(), "/no/such/steadfast.toml".into())];
-        let loaded = Config::load(Flags::default(), environment.into_iter(), None);
+        let loaded = ValidatedConfig::load(ServerFlags::default(), environment.into_iter(), None);
         let error = loaded.expect_err("no file");
         assert!(error.to_string().contains("/no/such/steadfast.toml"), "{error}");
     }
 
     #[test]
-    fn data_has_no_default() {
-        refused(load("", &[], &[]), &["data", "--data", "STEADFAST_DATA"]);
-        refused(load("data = \"\"", &[], &[]), &["--data"]);
+    fn data_directory_is_required() {
+        assert_config_error(load_config("", &[], &[]), &["data", "--data", "STEADFAST_DATA"]);
+        assert_config_error(load_config("data = \"\"", &[], &[]), &["--data"]);
     }
 
     #[test]
     fn malformed_values_name_their_key() {
-        refused(load("memory_max = \"lots\"", &[], &[]), &["memory_max", "512MiB"]);
-        refused(load("heartbeat_ms = -1", &[], &[]), &["heartbeat_ms", "negative"]);
-        refused(load("segments_max = \"+3\"", &[], &[]), &["segments_max", "whole number"]);
-        refused(load("insecure = \"maybe\"", &[], &[]), &["insecure", "true"]);
-        refused(load("data = ", &[], &[]), &["line 1"]);
-        refused(
-            load("", &[("STEADFAST_MEMORY_MAX", "1MB")], &[]),
-            &["STEADFAST_MEMORY_MAX", "MiB"],
-        );
-        refused(flags(&["--memory-max", "1MB"]), &["--memory-max", "MiB"]);
+        assert_config_error(load_config("memory_max = \"lots\"", &[], &[]), &["memory_max", "512MiB"]);
+        assert_config_error(load_config("heartbeat_ms = -1", &[], &[]), &["heartbeat_ms", "negative"]);
+        assert_config_error(load_config("segments_max = \"+3\"", &[], &[]), &["segments_max", "whole number"]);
+        assert_config_error(load_config("insecure = \"maybe\"", &[], &[]), &["insecure", "true"]);
+        assert_config_error(load_config("data = ", &[], &[]), &["line 1"]);
+        assert_config_error(load_config("", &[("STEADFAST_MEMORY_MAX", "1MB")], &[]), &["STEADFAST_MEMORY_MAX", "MiB"]);
+        assert_config_error(config_from_flags(&["--memory-max", "1MB"]), &["--memory-max", "MiB"]);
     }
 
     #[test]
     fn threads_are_at_least_one_and_bounded() {
-        assert_eq!(flags(&["--threads", "3"]).map(|config| config.threads.get()), Ok(3));
-        refused(flags(&["--threads", "0"]), &["threads = 0", "1 to 64"]);
-        refused(flags(&["--threads", "65"]), &["threads = 65", "1 to 64"]);
+        assert_eq!(config_from_flags(&["--threads", "3"]).map(|config| config.threads.get()), Ok(3));
+        assert_config_error(config_from_flags(&["--threads", "0"]), &["threads = 0", "1 to 64"]);
+        assert_config_error(config_from_flags(&["--threads", "65"]), &["threads = 65", "1 to 64"]);
     }
 
     #[test]
     fn booleans_accept_the_usual_spellings() {
-        for (word, expected) in
-            [("1", true), ("yes", true), ("True", true), ("ON", true), ("0", false), ("no", false)]
+        for (word, expected) in [("1", true), ("yes", true), ("True", true), ("ON", true), ("0", false), ("no", false)]
         {
             let environment = [("STEADFAST_INSECURE", word), ("STEADFAST_HTTP", "10.0.0.1:7301")];
-            assert_eq!(load("data = \"d\"", &environment, &[]).is_ok(), expected, "{word}");
+            assert_eq!(load_config("data = \"d\"", &environment, &[]).is_ok(), expected, "{word}");
         }
         let file = "data = \"d\"\nhttp = \"10.0.0.1:7301\"\ninsecure = ";
         assert!(
-            load(&format!("{file}1"), &[], &[]).is_ok()
-                && load(&format!("{file}0"), &[], &[]).is_err()
+            load_config(&format!("{file}1"), &[], &[]).is_ok() && load_config(&format!("{file}0"), &[], &[]).is_err()
         );
     }
 
     #[test]
-    fn a_container_has_room_for_data_log_and_the_rest() {
+    fn container_limit_is_split_between_data_log_and_overhead() {
         let bounds = |limit: u64, file: &str| {
-            let config = load_in(Some(limit << 20), &format!("data = \"d\"\n{file}"), &[], &[]);
+            let config = load_in_container(Some(limit << 20), &format!("data = \"d\"\n{file}"), &[], &[]);
             let settings = config.expect("good settings").settings;
             let mib = |bytes: u64| bytes >> 20;
             (settings.memory_bytes_max.map(mib), mib(settings.log_memory_bytes_max))
         };
         assert_eq!(bounds(4096, ""), (Some(1392), 192));
-        assert_eq!(
-            bounds(4096, "memory_limit = \"512MiB\""),
-            bounds(512, "memory_limit = \"1GiB\"")
-        );
+        assert_eq!(bounds(4096, "memory_limit = \"512MiB\""), bounds(512, "memory_limit = \"1GiB\""));
         assert_eq!(bounds(512, ""), (Some(112), 64));
         assert_eq!(bounds(8, ""), (Some(1), 8));
         assert_eq!(bounds(512, "log_memory_bytes_max = \"256MiB\""), (Some(64), 256));
@@ -262,52 +252,46 @@ mod tests {
     }
 
     #[test]
-    fn zones_have_short_plain_names() {
-        assert_eq!(flags(&[]).expect("no zone").zone, None);
+    fn zone_names_are_validated() {
+        assert_eq!(config_from_flags(&[]).expect("no zone").zone, None);
         let longest = "z".repeat(63);
         for name in ["", "rack_7", "eu-west-1a", "dc1.row2", &longest] {
-            assert_eq!(flags(&["--zone", name]).expect("a zone").zone.as_deref(), Some(name));
+            assert_eq!(config_from_flags(&["--zone", name]).expect("a zone").zone.as_deref(), Some(name));
         }
         for name in ["two words", "a/b", "caf\u{e9}", &format!("{longest}z")] {
-            refused(flags(&["--zone", name]), &["zone", name, "63"]);
+            assert_config_error(config_from_flags(&["--zone", name]), &["zone", name, "63"]);
         }
     }
 
     #[test]
-    fn sizes_have_units() {
-        for (text, bytes) in [
-            ("7", 7),
-            ("7B", 7),
-            ("64KiB", 64 << 10),
-            ("512MiB", 512 << 20),
-            ("2GiB", 2 << 30),
-            ("1TiB", 1 << 40),
-        ] {
-            assert_eq!(text.parse(), Ok(Size(bytes)), "{text}");
-        }
-        for text in
-            ["", "MiB", "1 MiB", "1mib", "1MB", "1.5GiB", "-1", "+1", "99999999TiB", "1KiBB"]
+    fn sizes_parse_with_units() {
+        for (text, bytes) in
+            [("7", 7), ("7B", 7), ("64KiB", 64 << 10), ("512MiB", 512 << 20), ("2GiB", 2 << 30), ("1TiB", 1 << 40)]
         {
-            assert!(text.parse::<Size>().is_err(), "{text}");
+            assert_eq!(text.parse(), Ok(ByteSizeSetting(bytes)), "{text}");
+        }
+        for text in ["", "MiB", "1 MiB", "1mib", "1MB", "1.5GiB", "-1", "+1", "99999999TiB", "1KiBB"] {
+            assert!(text.parse::<ByteSizeSetting>().is_err(), "{text}");
         }
     }
 
     #[test]
-    fn other_machines_reach_a_node_only_if_that_is_meant() {
+    fn non_loopback_listeners_need_a_token_or_insecure() {
         for address in ["0.0.0.0:7301", "192.168.1.5:7301", "[::]:7301", "[::ffff:10.0.0.1]:7301"] {
-            refused(flags(&["--http", address]), &["http", address, "--insecure", "--token-file"]);
-            refused(flags(&["--peer", address]), &["peer", address, "--insecure"]);
+            assert_config_error(
+                config_from_flags(&["--http", address]),
+                &["http", address, "--insecure", "--token-file"],
+            );
+            assert_config_error(config_from_flags(&["--peer", address]), &["peer", address, "--insecure"]);
         }
-        for address in
-            ["127.0.0.1:1", "127.9.9.9:1", "[::1]:1", "localhost:1", "[::ffff:127.0.0.1]:1"]
-        {
-            assert!(flags(&["--http", address]).is_ok(), "{address}");
+        for address in ["127.0.0.1:1", "127.9.9.9:1", "[::1]:1", "localhost:1", "[::ffff:127.0.0.1]:1"] {
+            assert!(config_from_flags(&["--http", address]).is_ok(), "{address}");
         }
         let open = ["--http", "192.168.1.5:7301", "--insecure"];
-        assert_eq!(flags(&open).expect("meant").http_advertise.0, "192.168.1.5:7301");
+        assert_eq!(config_from_flags(&open).expect("meant").http_advertise.0, "192.168.1.5:7301");
         let (_kept, file) = token_file("0123456789abcdef\n");
-        let locked = load(&format!("data = \"d\"\n{file}"), &[], &open[..2]).expect("locked");
-        assert!(locked.token.is(b"0123456789abcdef"));
+        let locked = load_config(&format!("data = \"d\"\n{file}"), &[], &open[..2]).expect("locked");
+        assert!(locked.token.matches(b"0123456789abcdef"));
     }
 
     /// Makes a token file, and the line of the settings that names it.
@@ -323,28 +307,29 @@ mod tests {
         for (text, word) in [("", "0"), ("short", "5"), ("two words that are long", "printable")] {
             let (_kept, line) = token_file(text);
             let words = ["token_file", word, "/dev/urandom"];
-            refused(load(&format!("data = \"d\"\n{line}"), &[], &[]), &words);
+            assert_config_error(load_config(&format!("data = \"d\"\n{line}"), &[], &[]), &words);
         }
-        refused(
-            load("data = \"d\"", &[("STEADFAST_TOKEN_FILE", "/no/such/file")], &[]),
+        assert_config_error(
+            load_config("data = \"d\"", &[("STEADFAST_TOKEN_FILE", "/no/such/file")], &[]),
             &["token_file", "/no/such/file", "cannot be read"],
         );
     }
 
     #[test]
-    fn listeners_have_an_address_and_a_port() {
-        for bad in
-            ["7301", ":7301", "127.0.0.1", "db1.example:7301", "127.0.0.1:0", "127.0.0.1:99999", ""]
-        {
-            refused(flags(&["--http", bad]), &["http", bad]);
+    fn listen_addresses_need_a_host_and_a_port() {
+        for bad in ["7301", ":7301", "127.0.0.1", "db1.example:7301", "127.0.0.1:0", "127.0.0.1:99999", ""] {
+            assert_config_error(config_from_flags(&["--http", bad]), &["http", bad]);
         }
-        refused(flags(&["--http", "127.0.0.1:1", "--peer", "127.0.0.1:1"]), &["peer", "differ"]);
+        assert_config_error(
+            config_from_flags(&["--http", "127.0.0.1:1", "--peer", "127.0.0.1:1"]),
+            &["peer", "differ"],
+        );
     }
 
     #[test]
-    fn advertised_addresses_can_be_dialled() {
+    fn wildcard_or_malformed_advertised_addresses_are_refused() {
         for good in ["db1.example:7401", "10.0.0.1:7401", "[fd00::1]:7401", "localhost:1"] {
-            assert!(flags(&["--advertise-peer", good]).is_ok(), "{good}");
+            assert!(config_from_flags(&["--advertise-peer", good]).is_ok(), "{good}");
         }
         for bad in [
             "0.0.0.0:7401",
@@ -360,17 +345,17 @@ mod tests {
             "[a]:1",
             "[::ffff:0.0.0.0]:1",
         ] {
-            refused(flags(&["--advertise-peer", bad]), &["advertise_peer", bad]);
-            refused(flags(&["--advertise-http", bad]), &["advertise_http", bad]);
+            assert_config_error(config_from_flags(&["--advertise-peer", bad]), &["advertise_peer", bad]);
+            assert_config_error(config_from_flags(&["--advertise-http", bad]), &["advertise_http", bad]);
         }
         let open = ["--http", "0.0.0.0:7301", "--insecure"];
-        refused(flags(&open), &["advertise_http", "0.0.0.0:7301"]);
+        assert_config_error(config_from_flags(&open), &["advertise_http", "0.0.0.0:7301"]);
     }
 
     #[test]
-    fn timers_and_sizes_fit_each_other() {
+    fn inconsistent_timers_and_sizes_are_refused() {
         let bad = |file: &str, words: &[&str]| {
-            refused(load(&format!("data=\"d\"\n{file}"), &[], &[]), words)
+            assert_config_error(load_config(&format!("data=\"d\"\n{file}"), &[], &[]), words)
         };
         bad("heartbeat_ms = 9", &["heartbeat_ms", "at least 10"]);
         bad("heartbeat_ms = 134", &["election_ms_min = 400", "402"]);
@@ -385,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn both_ends_agree_on_values_timeouts_and_slots() {
+    fn client_and_server_agree_on_limits_and_slots() {
         use steadfast_cli::api;
         use steadfast_codec::types::{Key, Slot};
         assert_eq!(limits::VALUE_BYTES_MAX, api::VALUE_BYTES_MAX);
@@ -394,8 +379,7 @@ mod tests {
         assert_eq!(limits::WRITE_TIMEOUT_DEFAULT, api::WRITE_TIMEOUT_DEFAULT);
         assert_eq!(Slot::COUNT, api::slot::COUNT);
         for key in ["a", "{a}b", "a{}b", "{", "}{", "a{b}{c}", "\u{e9}"] {
-            let slot =
-                Slot::of(&Key::try_from(bytes::Bytes::from_static(key.as_bytes())).expect("a key"));
+            let slot = Slot::for_key(&Key::try_from(bytes::Bytes::from_static(key.as_bytes())).expect("a key"));
             assert_eq!(slot.number(), api::slot::of(key.as_bytes()), "{key}");
         }
     }

@@ -8,18 +8,17 @@ use serde::de::{Deserialize, Deserializer, Error, Visitor};
 
 /// A number of bytes: `4096`, `64KiB`, `512MiB`, `2GiB`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Size(pub(crate) u64);
+pub(crate) struct ByteSizeSetting(pub(crate) u64);
 
 /// A whole number, such as of milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Number(pub(crate) u64);
+pub(crate) struct IntegerSetting(pub(crate) u64);
 
-impl FromStr for Size {
+impl FromStr for ByteSizeSetting {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let refuse =
-            || format!("\"{text}\" is not a size; use bytes or KiB, MiB, GiB, TiB, such as 512MiB");
+        let refuse = || format!("\"{text}\" is not a size; use bytes or KiB, MiB, GiB, TiB, such as 512MiB");
         let digits = text.bytes().take_while(u8::is_ascii_digit).count();
         let (number, unit) = text.split_at(digits);
         let shift = match unit {
@@ -35,7 +34,7 @@ impl FromStr for Size {
     }
 }
 
-impl FromStr for Number {
+impl FromStr for IntegerSetting {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -45,34 +44,34 @@ impl FromStr for Number {
     }
 }
 
-impl From<u64> for Size {
+impl From<u64> for ByteSizeSetting {
     fn from(bytes: u64) -> Self {
         Self(bytes)
     }
 }
 
-impl From<u64> for Number {
+impl From<u64> for IntegerSetting {
     fn from(number: u64) -> Self {
         Self(number)
     }
 }
 
-impl<'de> Deserialize<'de> for Size {
+impl<'de> Deserialize<'de> for ByteSizeSetting {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(NumberOrText(PhantomData))
+        deserializer.deserialize_any(NumberOrTextVisitor(PhantomData))
     }
 }
 
-impl<'de> Deserialize<'de> for Number {
+impl<'de> Deserialize<'de> for IntegerSetting {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(NumberOrText(PhantomData))
+        deserializer.deserialize_any(NumberOrTextVisitor(PhantomData))
     }
 }
 
 /// Takes a number as it is and reads a text as [`FromStr`] does.
-struct NumberOrText<T>(PhantomData<T>);
+struct NumberOrTextVisitor<T>(PhantomData<T>);
 
-impl<T: From<u64> + FromStr<Err = String>> Visitor<'_> for NumberOrText<T> {
+impl<T: From<u64> + FromStr<Err = String>> Visitor<'_> for NumberOrTextVisitor<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -23,9 +23,9 @@ STEADFAST_LOG=debug.";
 
 /// The flags of `steadfast dev`.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Flags {
+pub(crate) struct DevFlags {
     /// Number of nodes, 1 or 3 to 9 [default: 3]
-    #[arg(long, value_name = "COUNT", value_parser = node_count)]
+    #[arg(long, value_name = "COUNT", value_parser = parse_node_count)]
     pub(super) nodes: Option<u16>,
 
     /// Number of data shards [default: 6]
@@ -46,7 +46,7 @@ pub(crate) struct Flags {
     pub(super) tls: bool,
 }
 
-fn node_count(text: &str) -> Result<u16, String> {
+fn parse_node_count(text: &str) -> Result<u16, String> {
     let count = text.parse().ok().filter(|count| matches!(count, 1 | 3..=9));
     count.ok_or_else(|| "it must be 1, or 3 to 9: two nodes cannot tolerate a failure".to_owned())
 }

@@ -1,4 +1,4 @@
-//! `steadfast dev`: a local cluster in the foreground, for experiments (D12).
+//! `steadfast dev`: a local cluster in the foreground, for experiments (decision 21).
 //!
 //! ```text
 //!   the terminal -- dev --+-- start --data .../n1 --parent PID
@@ -23,54 +23,53 @@
 //! ```
 
 use anyhow::Context;
-use steadfast_cli::command::Globals;
+use steadfast_cli::command::GlobalOptions;
 
 use crate::certs::LocalCertificates;
 
+mod data_dir;
 mod flags;
 mod node;
-mod place;
 mod session;
 mod signals;
 mod startup;
 mod terminal;
 
-pub(crate) use flags::{Flags, HELP};
-use node::Access;
-pub(crate) use place::{PlaceError, serve_scratch};
-use signals::Signals;
-use terminal::say;
+pub(crate) use data_dir::{DevDirectoryError, hold_scratch_dir};
 
-pub(crate) fn run(flags: &Flags, client: &Globals) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("cannot start the async runtime")?;
-    runtime.block_on(live(flags, client))
+pub(crate) use flags::{DevFlags, HELP};
+use node::DevCredentials;
+use signals::DevSignals;
+use terminal::print_line;
+
+pub(crate) fn run(flags: &DevFlags, client: &GlobalOptions) -> anyhow::Result<()> {
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the async runtime")?;
+    runtime.block_on(run_cluster(flags, client))
 }
 
-async fn live(flags: &Flags, client: &Globals) -> anyhow::Result<()> {
-    let mut signals = Signals::new()?;
+async fn run_cluster(flags: &DevFlags, client: &GlobalOptions) -> anyhow::Result<()> {
+    let mut signals = DevSignals::new()?;
     let program = std::env::current_exe().context("cannot find the path of this executable")?;
     // Locals drop in reverse order, so the nodes die before their directory is removed.
-    let (place, shape) = place::prepare(flags, &program)?;
+    let (place, shape) = data_dir::prepare_directory(flags, &program)?;
     // The printed commands may be pasted in another directory.
     let token_file = client.token_file.as_deref().map(std::path::absolute).transpose()?;
-    let certificates = flags.tls.then(|| LocalCertificates::make(&place.path().join("certs")));
-    let access = &Access { token_file, certificates: certificates.transpose()? };
-    let mut nodes = startup::nodes(&place, shape, &program, access)?;
+    let certificates = flags.tls.then(|| LocalCertificates::create(&place.path().join("certs")));
+    let access = &DevCredentials { token_file, certificates: certificates.transpose()? };
+    let mut nodes = startup::create_nodes(&place, shape, &program, access)?;
     let raised = tokio::select! {
         raised = startup::start_cluster(&mut nodes, shape) => raised?,
-        name = signals.ending.next() => {
-            say(&format!("{name}: exiting before the cluster was up"));
+        name = signals.shutdown.recv() => {
+            print_line(&format!("{name}: exiting before the cluster was up"));
             return Ok(());
         }
     };
-    say(&startup::welcome(&nodes, &raised, &place, access));
-    session::run(&mut nodes, &mut signals, client.no_color).await;
-    if place.is_kept() {
-        session::stop(&mut nodes, &mut signals).await;
-        say(&format!("the data is kept: `{}` reuses it", place.again(access)));
+    print_line(&startup::welcome_message(&nodes, &raised, &place, access));
+    session::run_interactive(&mut nodes, &mut signals, client.no_color).await;
+    if place.is_persistent() {
+        session::stop_nodes(&mut nodes, &mut signals).await;
+        print_line(&format!("the data is kept: `{}` reuses it", place.restart_command(access)));
     }
     Ok(())
 }

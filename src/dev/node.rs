@@ -5,12 +5,12 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 
-use steadfast_cli::launch::{RedisPorts, ServerProcess, is_port_free, node_args};
+use steadfast_cli::launch::{RedisPorts, ServerProcess, is_port_free, node_start_args};
 
 use crate::certs::LocalCertificates;
 
 /// Settings that the user's environment overrides.
-const DEFAULTS: [(&str, &str); 2] = [
+const DEFAULT_ENV: [(&str, &str); 2] = [
     // Log segments are zero-filled on creation, which dominates the first start.
     ("STEADFAST_SEGMENT_BYTES", "16MiB"),
     // The nodes share the cores of one machine, with each other and with their clients.
@@ -19,7 +19,7 @@ const DEFAULTS: [(&str, &str); 2] = [
 
 /// Credentials for clients and for peers.
 #[derive(Debug)]
-pub(super) struct Access {
+pub(super) struct DevCredentials {
     pub(super) token_file: Option<PathBuf>,
     pub(super) certificates: Option<LocalCertificates>,
 }
@@ -38,17 +38,11 @@ pub(super) struct DevNode {
 }
 
 impl DevNode {
-    pub(super) fn new(
-        id: u16,
-        place: &Path,
-        base_port: u16,
-        program: &Path,
-        access: &Access,
-    ) -> Self {
+    pub(super) fn new(id: u16, place: &Path, base_port: u16, program: &Path, access: &DevCredentials) -> Self {
         let at = |offset: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, base_port + offset + id));
         let (http, peer, redis) = (at(0), at(100), RedisPorts { any: at(200), cluster: at(300) });
         let mut command = Command::new(program);
-        command.args(node_args(&place.join(format!("n{id}")), http, peer, Some(redis)));
+        command.args(node_start_args(&place.join(format!("n{id}")), http, peer, Some(redis)));
         command.args([format!("--advertise-http={http}"), format!("--advertise-peer={peer}")]);
         if let Some(file) = &access.token_file {
             command.arg("--token-file").arg(file);
@@ -56,7 +50,7 @@ impl DevNode {
         if let Some(LocalCertificates { ca, node }) = &access.certificates {
             command.arg("--tls-cert").arg(node).arg("--tls-ca").arg(ca);
         }
-        command.envs(DEFAULTS.into_iter().filter(|(name, _)| std::env::var_os(name).is_none()));
+        command.envs(DEFAULT_ENV.into_iter().filter(|(name, _)| std::env::var_os(name).is_none()));
         let scheme = if access.certificates.is_some() { "https" } else { "http" };
         let endpoint = format!("{scheme}://{http}");
         let process = ServerProcess::new(place.join(format!("n{id}.log")));
@@ -64,7 +58,7 @@ impl DevNode {
     }
 
     /// Names its ports that are already in use.
-    pub(super) fn ports_taken(&self) -> impl Iterator<Item = String> {
+    pub(super) fn ports_in_use(&self) -> impl Iterator<Item = String> {
         let ports = [
             (self.http, "clients"),
             (self.peer, "its peers"),
@@ -72,9 +66,7 @@ impl DevNode {
             (self.redis.cluster, "Redis cluster clients"),
         ];
         let taken = ports.into_iter().filter(|(address, _)| !is_port_free(*address));
-        taken.map(|(address, what)| {
-            format!("port {} (node {}, for {what})", address.port(), self.id)
-        })
+        taken.map(|(address, what)| format!("port {} (node {}, for {what})", address.port(), self.id))
     }
 
     pub(super) fn start(&mut self) -> io::Result<()> {
@@ -83,7 +75,7 @@ impl DevNode {
         Ok(())
     }
 
-    /// Returns what to say if it has exited by itself.
+    /// Returns a message if it exited on its own.
     pub(super) fn reap(&mut self) -> Option<String> {
         let exit = self.process.reap()?;
         self.exit = Some(exit);
@@ -92,7 +84,7 @@ impl DevNode {
     }
 
     /// Says why a node does not answer.
-    pub(super) fn outage(&self) -> String {
+    pub(super) fn describe_outage(&self) -> String {
         match self.exit {
             Some(exit) => format!("exited ({exit}), r restarts it"),
             None if self.process.is_paused() => "paused, p resumes it".to_owned(),

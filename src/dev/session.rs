@@ -3,29 +3,28 @@
 use std::time::Duration;
 
 use steadfast_cli::launch::ServerProcess;
-use steadfast_cli::output::style::{Format, Style};
-use steadfast_cli::output::{Goal, Output, Report};
+use steadfast_cli::output::style::{OutputFormat, TerminalStyle};
+use steadfast_cli::output::{CliOutput, ClusterReport, WaitGoal};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::node::DevNode;
-use super::signals::Signals;
-use super::startup::Nodes;
-use super::terminal::{Keys, say};
+use super::signals::DevSignals;
+use super::startup::DevCluster;
+use super::terminal::{RawTerminal, print_line};
 
-/// What `?` says.
-const KEYS: &str = "\
+const KEY_HELP: &str = "\
 keys: k  kill -9 the node that leads most shards    r  restart what is down
       p  pause a node, like a network failure,      s  status
          or resume it                               q  quit    ?  help
       a digit before k, r or p chooses the node: 2k";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long recovery may take before that is reported.
-const RECOVERY_MAX: Duration = Duration::from_secs(10);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long nodes get to shut down: slightly more than their own timeout.
-const STOP_MAX: Duration = Duration::from_secs(8);
+const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum UserCommand {
+enum DevKeyCommand {
     Kill,
     Restart,
     Freeze,
@@ -36,26 +35,25 @@ enum UserCommand {
 
 /// Parses key presses: a command, optionally preceded by a node number.
 #[derive(Debug, Default)]
-struct KeyParser {
+struct KeyPressParser {
     node: Option<u16>,
 }
 
-/// The recovery that is awaited after a fault.
 #[derive(Clone, Copy, Debug)]
-struct Recovery {
+struct PendingRecovery {
     since: Instant,
-    goal: Goal,
+    goal: WaitGoal,
 }
 
-impl KeyParser {
+impl KeyPressParser {
     /// Returns a key's command and target node. `None`: incomplete so far.
-    fn read(&mut self, key: u8) -> Option<(UserCommand, Option<u16>)> {
+    fn feed(&mut self, key: u8) -> Option<(DevKeyCommand, Option<u16>)> {
         let wish = match key {
-            b'k' | b'K' => UserCommand::Kill,
-            b'r' | b'R' => UserCommand::Restart,
-            b'p' | b'P' => UserCommand::Freeze,
-            b's' | b'S' => UserCommand::Status,
-            b'q' | b'Q' => UserCommand::Quit,
+            b'k' | b'K' => DevKeyCommand::Kill,
+            b'r' | b'R' => DevKeyCommand::Restart,
+            b'p' | b'P' => DevKeyCommand::Freeze,
+            b's' | b'S' => DevKeyCommand::Status,
+            b'q' | b'Q' => DevKeyCommand::Quit,
             b'1'..=b'9' => {
                 self.node = Some(u16::from(key - b'0'));
                 return None;
@@ -64,37 +62,36 @@ impl KeyParser {
                 self.node = None;
                 return None;
             }
-            _ => UserCommand::Help,
+            _ => DevKeyCommand::Help,
         };
         Some((wish, self.node.take()))
     }
 }
 
-/// Runs the interactive loop until asked to quit.
-pub(super) async fn run(nodes: &mut Nodes, signals: &mut Signals, no_color: bool) {
-    let mut keys = Keys::take();
+pub(super) async fn run_interactive(nodes: &mut DevCluster, signals: &mut DevSignals, no_color: bool) {
+    let mut keys = RawTerminal::open();
     match &keys {
-        Some(_) => say(KEYS),
-        None => say("no terminal, no keys: it runs until SIGTERM or SIGINT"),
+        Some(_) => print_line(KEY_HELP),
+        None => print_line("no terminal, no keys: it runs until SIGTERM or SIGINT"),
     }
     let next = if keys.is_some() { "`r` restarts it" } else { "restart dev to get it back" };
-    let mut reader = KeyParser::default();
-    let mut watch: Option<Recovery> = None;
+    let mut reader = KeyPressParser::default();
+    let mut watch: Option<PendingRecovery> = None;
     loop {
         tokio::select! {
-            name = signals.ending.next() => {
-                say(&format!("{name}: ending"));
+            name = signals.shutdown.recv() => {
+                print_line(&format!("{name}: ending"));
                 return;
             }
             _ = signals.child.recv() => {
                 if let Some(ended) = nodes.reap() {
-                    say(&format!("{ended}\n{next}"));
+                    print_line(&format!("{ended}\n{next}"));
                 }
             }
-            key = next_key(&mut keys) => match reader.read(key) {
+            key = next_key_press(&mut keys) => match reader.feed(key) {
                 None => {}
-                Some((UserCommand::Quit, _)) => return,
-                Some((wish, node)) => watch = execute(nodes, wish, node, no_color).await.or(watch),
+                Some((DevKeyCommand::Quit, _)) => return,
+                Some((wish, node)) => watch = run_key_command(nodes, wish, node, no_color).await.or(watch),
             },
             () = sleep(POLL_INTERVAL), if watch.is_some() => {
                 watch = poll_recovery(nodes, watch.take()).await;
@@ -104,9 +101,9 @@ pub(super) async fn run(nodes: &mut Nodes, signals: &mut Signals, no_color: bool
 }
 
 /// Waits for a key; forever where there is no terminal.
-async fn next_key(keys: &mut Option<Keys>) -> u8 {
+async fn next_key_press(keys: &mut Option<RawTerminal>) -> u8 {
     if let Some(taken) = keys {
-        if let Some(key) = taken.next().await {
+        if let Some(key) = taken.next_key().await {
             return key;
         }
         // The terminal is gone. A signal says so too.
@@ -116,40 +113,36 @@ async fn next_key(keys: &mut Option<Keys>) -> u8 {
 }
 
 /// Executes a command. Returns the recovery to wait for.
-async fn execute(
-    nodes: &mut Nodes,
-    wish: UserCommand,
+async fn run_key_command(
+    nodes: &mut DevCluster,
+    wish: DevKeyCommand,
     chosen: Option<u16>,
     no_color: bool,
-) -> Option<Recovery> {
-    let count = nodes.each.len();
+) -> Option<PendingRecovery> {
+    let count = nodes.nodes.len();
     if let Some(none) = chosen.filter(|&id| count < usize::from(id)) {
-        say(&format!("there is no node {none}, only 1 to {count}"));
+        print_line(&format!("there is no node {none}, only 1 to {count}"));
         return None;
     }
-    let led = Some(Recovery { since: Instant::now(), goal: Goal::Leader });
+    let led = Some(PendingRecovery { since: Instant::now(), goal: WaitGoal::Leader });
     match wish {
-        UserCommand::Kill => {
-            inject_fault(nodes, chosen, ServerProcess::kill, "killed").await.and(led)
-        }
-        UserCommand::Freeze => {
-            let frozen = |node: &&mut DevNode| {
-                node.process.is_paused() && chosen.is_none_or(|id| id == node.id)
-            };
-            if let Some(node) = nodes.each.iter_mut().find(frozen) {
+        DevKeyCommand::Kill => inject_fault(nodes, chosen, ServerProcess::kill, "killed").await.and(led),
+        DevKeyCommand::Freeze => {
+            let frozen = |node: &&mut DevNode| node.process.is_paused() && chosen.is_none_or(|id| id == node.id);
+            if let Some(node) = nodes.nodes.iter_mut().find(frozen) {
                 node.process.resume();
-                say(&format!("node {} resumed", node.id));
-                return Some(Recovery { since: Instant::now(), goal: Goal::Healthy });
+                print_line(&format!("node {} resumed", node.id));
+                return Some(PendingRecovery { since: Instant::now(), goal: WaitGoal::Healthy });
             }
             inject_fault(nodes, chosen, ServerProcess::pause, "paused").await.and(led)
         }
-        UserCommand::Restart => restart(nodes, chosen),
-        UserCommand::Status => {
-            status(nodes, no_color).await;
+        DevKeyCommand::Restart => restart_nodes(nodes, chosen),
+        DevKeyCommand::Status => {
+            print_status(nodes, no_color).await;
             None
         }
-        UserCommand::Quit | UserCommand::Help => {
-            say(KEYS);
+        DevKeyCommand::Quit | DevKeyCommand::Help => {
+            print_line(KEY_HELP);
             None
         }
     }
@@ -158,120 +151,119 @@ async fn execute(
 /// Kills or pauses the chosen node, or the one that leads the most shards. Returns its id if shards
 /// lost their leader.
 async fn inject_fault(
-    nodes: &mut Nodes,
+    nodes: &mut DevCluster,
     chosen: Option<u16>,
     harm: impl Fn(&mut ServerProcess),
     harmed: &str,
 ) -> Option<u16> {
-    let report = nodes.report().await;
+    let report = nodes.collect_report().await;
     let most = report.nodes.iter().filter(|node| 0 < node.leads);
     let most = most.max_by_key(|node| (node.leads, std::cmp::Reverse(node.id)));
     let most = most.and_then(|node| u16::try_from(node.id).ok());
     let Some(id) = chosen.or(most) else {
-        say("no shard has a leader now; choose a node, such as 2k");
+        print_line("no shard has a leader now; choose a node, such as 2k");
         return None;
     };
-    let node = nodes.each.iter_mut().find(|node| node.id == id)?;
+    let node = nodes.nodes.iter_mut().find(|node| node.id == id)?;
     if node.process.is_down() {
-        say(&format!("node {id} is already down: {}", node.outage()));
+        print_line(&format!("node {id} is already down: {}", node.describe_outage()));
         return None;
     }
     harm(&mut node.process);
-    let led = led_by(&report, id);
-    say(&format!("node {id} is {harmed}; it led {}", named(&led)));
+    let led = shards_led_by(&report, id);
+    print_line(&format!("node {id} is {harmed}; it led {}", format_shards(&led)));
     (!led.is_empty()).then_some(id)
 }
 
 /// Starts what is down: the chosen node, or all.
-fn restart(nodes: &mut Nodes, chosen: Option<u16>) -> Option<Recovery> {
-    let wanted =
-        |node: &&mut DevNode| node.process.is_down() && chosen.is_none_or(|id| id == node.id);
+fn restart_nodes(nodes: &mut DevCluster, chosen: Option<u16>) -> Option<PendingRecovery> {
+    let wanted = |node: &&mut DevNode| node.process.is_down() && chosen.is_none_or(|id| id == node.id);
     let mut some = false;
-    for node in nodes.each.iter_mut().filter(wanted) {
+    for node in nodes.nodes.iter_mut().filter(wanted) {
         some = true;
         match node.start() {
-            Ok(()) => say(&format!("node {} is restarting", node.id)),
-            Err(error) => say(&format!("node {} cannot be started: {error}", node.id)),
+            Ok(()) => print_line(&format!("node {} is restarting", node.id)),
+            Err(error) => print_line(&format!("node {} cannot be started: {error}", node.id)),
         }
     }
     if !some {
-        say("nothing is down");
+        print_line("nothing is down");
         return None;
     }
-    Some(Recovery { since: Instant::now(), goal: Goal::Healthy })
+    Some(PendingRecovery { since: Instant::now(), goal: WaitGoal::Healthy })
 }
 
 /// Prints the cluster's status and each node that is down or paused.
-async fn status(nodes: &Nodes, no_color: bool) {
-    let report = nodes.report().await;
+async fn print_status(nodes: &DevCluster, no_color: bool) {
+    let report = nodes.collect_report().await;
     let mut text = Vec::new();
-    let output = Output::Status(report);
+    let output = CliOutput::Status(report);
     // Writing to a vector does not fail.
-    drop(output.write(Format::Table, Style::of_stdout(no_color), &mut text));
-    say(String::from_utf8_lossy(&text).trim_end());
-    for node in nodes.each.iter().filter(|node| !node.process.is_running()) {
-        say(&format!("node {}: {}", node.id, node.outage()));
+    drop(output.write(OutputFormat::Table, TerminalStyle::for_stdout(no_color), &mut text));
+    print_line(String::from_utf8_lossy(&text).trim_end());
+    for node in nodes.nodes.iter().filter(|node| !node.process.is_running()) {
+        print_line(&format!("node {}: {}", node.id, node.describe_outage()));
     }
 }
 
 /// Polls for recovery and reports it. Returns what is still awaited.
-async fn poll_recovery(nodes: &Nodes, watch: Option<Recovery>) -> Option<Recovery> {
-    let Recovery { since, goal } = watch?;
-    let report = nodes.report().await;
+async fn poll_recovery(nodes: &DevCluster, watch: Option<PendingRecovery>) -> Option<PendingRecovery> {
+    let PendingRecovery { since, goal } = watch?;
+    let report = nodes.collect_report().await;
     let took = since.elapsed();
-    if report.meets(goal) {
+    if report.meets_goal(goal) {
         let what = match goal {
-            Goal::Leader => "every shard has a leader again",
-            Goal::Healthy => "healthy again",
+            WaitGoal::Leader => "every shard has a leader again",
+            WaitGoal::Healthy => "healthy again",
         };
-        say(&format!("{what}, after {} ms", took.as_millis()));
+        print_line(&format!("{what}, after {} ms", took.as_millis()));
         return None;
     }
     // A node that is still down or paused is expected; only its effect on the others is news.
-    let harmed = nodes.each.iter().any(|node| !node.process.is_running());
-    if goal == Goal::Healthy && harmed && report.meets(Goal::Leader) {
-        say(&format!("every shard has a leader; not all nodes are up ({} ms)", took.as_millis()));
+    let harmed = nodes.nodes.iter().any(|node| !node.process.is_running());
+    if goal == WaitGoal::Healthy && harmed && report.meets_goal(WaitGoal::Leader) {
+        print_line(&format!("every shard has a leader; not all nodes are up ({} ms)", took.as_millis()));
         return None;
     }
-    if RECOVERY_MAX <= took {
-        let missing = report.missing(goal).join("; ");
-        say(&format!("timed out after {} s: {missing}. s shows the status", took.as_secs()));
+    if RECOVERY_TIMEOUT <= took {
+        let missing = report.unmet_conditions(goal).join("; ");
+        print_line(&format!("timed out after {} s: {missing}. s shows the status", took.as_secs()));
         return None;
     }
     watch
 }
 
 /// Shuts the nodes down gracefully; stragglers are killed on drop.
-pub(super) async fn stop(nodes: &mut Nodes, signals: &mut Signals) {
-    nodes.each.iter_mut().for_each(|node| node.process.terminate());
-    let deadline = Instant::now() + STOP_MAX;
+pub(super) async fn stop_nodes(nodes: &mut DevCluster, signals: &mut DevSignals) {
+    nodes.nodes.iter_mut().for_each(|node| node.process.terminate());
+    let deadline = Instant::now() + STOP_TIMEOUT;
     loop {
-        for node in &mut nodes.each {
+        for node in &mut nodes.nodes {
             node.process.reap();
         }
-        if nodes.each.iter().all(|node| node.process.is_down()) {
+        if nodes.nodes.iter().all(|node| node.process.is_down()) {
             return;
         }
         tokio::select! {
             _ = signals.child.recv() => {}
-            name = signals.ending.next() => {
-                say(&format!("{name} again: exiting now"));
+            name = signals.shutdown.recv() => {
+                print_line(&format!("{name} again: exiting now"));
                 return;
             }
             () = sleep_until(deadline) => {
-                say(&format!("some nodes did not stop within {STOP_MAX:?}; killing them"));
+                print_line(&format!("some nodes did not stop within {STOP_TIMEOUT:?}; killing them"));
                 return;
             }
         }
     }
 }
 
-fn led_by(report: &Report, id: u16) -> Vec<u32> {
+fn shards_led_by(report: &ClusterReport, id: u16) -> Vec<u32> {
     let led = report.shards.iter().filter(|shard| shard.leader == Some(u32::from(id)));
     led.map(|shard| shard.id).collect()
 }
 
-fn named(shards: &[u32]) -> String {
+fn format_shards(shards: &[u32]) -> String {
     let names: Vec<_> = shards.iter().map(|id| format!("s{id}")).collect();
     match names.as_slice() {
         [] => "no shard".to_owned(),
@@ -285,35 +277,35 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(keys: &[u8], expected: &[(UserCommand, Option<u16>)]) {
-        let mut reader = KeyParser::default();
-        let read: Vec<_> = keys.iter().filter_map(|&key| reader.read(key)).collect();
+    fn assert_keys_parse_to(keys: &[u8], expected: &[(DevKeyCommand, Option<u16>)]) {
+        let mut reader = KeyPressParser::default();
+        let read: Vec<_> = keys.iter().filter_map(|&key| reader.feed(key)).collect();
         assert_eq!(read, expected, "{}", keys.escape_ascii());
     }
 
     #[test]
-    fn a_digit_chooses_the_node_of_the_next_key_alone() {
-        check(b"k", &[(UserCommand::Kill, None)]);
-        check(b"2k", &[(UserCommand::Kill, Some(2))]);
-        check(b"2kk", &[(UserCommand::Kill, Some(2)), (UserCommand::Kill, None)]);
-        check(b"12p", &[(UserCommand::Freeze, Some(2))]);
-        check(b"3 r", &[(UserCommand::Restart, None)]);
-        check(
+    fn a_digit_selects_the_node_for_the_next_key_press_only() {
+        assert_keys_parse_to(b"k", &[(DevKeyCommand::Kill, None)]);
+        assert_keys_parse_to(b"2k", &[(DevKeyCommand::Kill, Some(2))]);
+        assert_keys_parse_to(b"2kk", &[(DevKeyCommand::Kill, Some(2)), (DevKeyCommand::Kill, None)]);
+        assert_keys_parse_to(b"12p", &[(DevKeyCommand::Freeze, Some(2))]);
+        assert_keys_parse_to(b"3 r", &[(DevKeyCommand::Restart, None)]);
+        assert_keys_parse_to(
             b"RSQ?x",
             &[
-                (UserCommand::Restart, None),
-                (UserCommand::Status, None),
-                (UserCommand::Quit, None),
-                (UserCommand::Help, None),
-                (UserCommand::Help, None),
+                (DevKeyCommand::Restart, None),
+                (DevKeyCommand::Status, None),
+                (DevKeyCommand::Quit, None),
+                (DevKeyCommand::Help, None),
+                (DevKeyCommand::Help, None),
             ],
         );
     }
 
     #[test]
-    fn shards_are_named_as_elsewhere() {
-        assert_eq!(named(&[]), "no shard");
-        assert_eq!(named(&[1]), "shard s1");
-        assert_eq!(named(&[1, 4]), "shards s1, s4");
+    fn shard_lists_are_formatted_with_s_prefixes() {
+        assert_eq!(format_shards(&[]), "no shard");
+        assert_eq!(format_shards(&[1]), "shard s1");
+        assert_eq!(format_shards(&[1, 4]), "shards s1, s4");
     }
 }

@@ -9,43 +9,43 @@ use steadfast_cli::client::curl::quoted;
 use steadfast_cli::client::tls::{CA_ENV, Tls};
 use steadfast_cli::client::token::{TOKEN_FILE_ENV, Token};
 use steadfast_cli::client::{Client, ENDPOINTS_DEFAULT};
-use steadfast_cli::command::cluster::survey::ask;
+use steadfast_cli::command::cluster::survey::fetch_endpoint_reports;
 use steadfast_cli::exit::Exit;
-use steadfast_cli::launch::{NotReady, wait_until_ready};
-use steadfast_cli::output::{Goal, Report};
+use steadfast_cli::launch::{ReadinessError, wait_until_ready};
+use steadfast_cli::output::{ClusterReport, WaitGoal};
 use tokio::time::Instant;
 
-use super::node::{Access, DevNode};
-use super::place::{Place, Shape};
+use super::data_dir::{DevDirectory, DevTopology};
+use super::node::{DevCredentials, DevNode};
 use super::terminal::program_name;
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// All nodes, and how to ask them.
 #[derive(Debug)]
-pub(super) struct Nodes {
-    pub(super) each: Vec<DevNode>,
+pub(super) struct DevCluster {
+    pub(super) nodes: Vec<DevNode>,
     client: Client,
 }
 
-/// A cluster that became healthy.
 #[derive(Debug)]
 pub(super) struct StartedCluster {
-    report: Report,
+    report: ClusterReport,
     took: Duration,
-    founded: bool,
+    is_new: bool,
 }
 
-impl Nodes {
+impl DevCluster {
     /// Collects a report from the running nodes.
-    pub(super) async fn report(&self) -> Report {
-        let running = self.each.iter().filter(|node| node.process.is_running());
-        Report::of(ask(&self.client, &running.map(|node| node.endpoint.clone()).collect()).await)
+    pub(super) async fn collect_report(&self) -> ClusterReport {
+        let running = self.nodes.iter().filter(|node| node.process.is_running());
+        ClusterReport::from_endpoint_reports(
+            fetch_endpoint_reports(&self.client, &running.map(|node| node.endpoint.clone()).collect()).await,
+        )
     }
 
     /// Reaps nodes that exited by themselves and returns messages about them.
     pub(super) fn reap(&mut self) -> Option<String> {
-        let all: Vec<_> = self.each.iter_mut().filter_map(DevNode::reap).collect();
+        let all: Vec<_> = self.nodes.iter_mut().filter_map(DevNode::reap).collect();
         if all.is_empty() { None } else { Some(all.concat().trim_end().to_owned()) }
     }
 
@@ -53,27 +53,27 @@ impl Nodes {
         &self,
         deadline: Instant,
         probe: impl AsyncFnMut() -> Result<T, E>,
-    ) -> Result<T, NotReady<E>> {
-        let processes: Vec<_> = self.each.iter().map(|node| &node.process).collect();
+    ) -> Result<T, ReadinessError<E>> {
+        let processes: Vec<_> = self.nodes.iter().map(|node| &node.process).collect();
         wait_until_ready(&processes, deadline - Instant::now(), probe).await
     }
 
-    fn exited_at_start(&mut self) -> anyhow::Error {
+    fn startup_exit_error(&mut self) -> anyhow::Error {
         let exits = self.reap().unwrap_or_default();
         anyhow!("{exits}\nthe cluster did not start; all nodes are stopped")
     }
 }
 
 /// Checks the ports and makes the nodes, which do not run yet.
-pub(super) fn nodes(
-    place: &Place,
-    shape: Shape,
+pub(super) fn create_nodes(
+    place: &DevDirectory,
+    shape: DevTopology,
     program: &Path,
-    access: &Access,
-) -> anyhow::Result<Nodes> {
+    access: &DevCredentials,
+) -> anyhow::Result<DevCluster> {
     let make = |id| DevNode::new(id, place.path(), shape.base_port, program, access);
     let each: Vec<_> = (1..=shape.nodes).map(make).collect();
-    let taken: Vec<_> = each.iter().flat_map(DevNode::ports_taken).collect();
+    let taken: Vec<_> = each.iter().flat_map(DevNode::ports_in_use).collect();
     if !taken.is_empty() {
         let verb = if taken.len() == 1 { "is" } else { "are" };
         bail!(
@@ -90,89 +90,85 @@ pub(super) fn nodes(
     if let Some(file) = &access.token_file {
         client = client.with_token(Token::read(file)?);
     }
-    Ok(Nodes { client, each })
+    Ok(DevCluster { client, nodes: each })
 }
 
 /// Starts all nodes, bootstraps the cluster, and waits until it is healthy.
-pub(super) async fn start_cluster(
-    nodes: &mut Nodes,
-    shape: Shape,
-) -> anyhow::Result<StartedCluster> {
+pub(super) async fn start_cluster(nodes: &mut DevCluster, shape: DevTopology) -> anyhow::Result<StartedCluster> {
     let started = Instant::now();
-    for node in &mut nodes.each {
+    for node in &mut nodes.nodes {
         node.start().with_context(|| format!("node {} cannot be started", node.id))?;
     }
     let deadline = started + STARTUP_TIMEOUT;
-    until(nodes, deadline, "all nodes respond", |report| report.silent.is_empty()).await?;
-    let peers = nodes.each.iter().map(|node| node.peer.to_string()).collect();
+    wait_until(nodes, deadline, "all nodes respond", |report| report.silent.is_empty()).await?;
+    let peers = nodes.nodes.iter().map(|node| node.peer.to_string()).collect();
     let request = InitRequest { nodes: peers, shards: shape.shards, replicas: REPLICAS_DEFAULT };
     let init = async || match nodes.client.init(&request).await {
         // All nodes responded earlier, so the machine is just overloaded.
         Err(error) if error.exit() == Exit::Unavailable => Err(error),
         answered => Ok(answered),
     };
-    let founded = match nodes.wait_until(deadline, init).await {
-        Ok(Ok(answer)) => answer.founded,
-        Ok(Err(error)) | Err(NotReady::TimedOut(error)) => {
+    let is_new = match nodes.wait_until(deadline, init).await {
+        Ok(Ok(response)) => response.founded,
+        Ok(Err(error)) | Err(ReadinessError::TimedOut(error)) => {
             return Err(error).context("cannot bootstrap the cluster");
         }
-        Err(NotReady::Exited) => return Err(nodes.exited_at_start()),
+        Err(ReadinessError::Exited) => return Err(nodes.startup_exit_error()),
     };
-    let report = until(nodes, deadline, "the cluster is healthy", |it| {
+    let report = wait_until(nodes, deadline, "the cluster is healthy", |it| {
         // The data shards plus the meta shard.
-        it.meets(Goal::Healthy) && it.shards.len() == 1 + shape.shards as usize
+        it.meets_goal(WaitGoal::Healthy) && it.shards.len() == 1 + shape.shards as usize
     })
     .await?;
-    Ok(StartedCluster { report, took: started.elapsed(), founded })
+    Ok(StartedCluster { report, took: started.elapsed(), is_new })
 }
 
-async fn until(
-    nodes: &mut Nodes,
+async fn wait_until(
+    nodes: &mut DevCluster,
     deadline: Instant,
     what: &str,
-    met: impl Fn(&Report) -> bool,
-) -> anyhow::Result<Report> {
+    met: impl Fn(&ClusterReport) -> bool,
+) -> anyhow::Result<ClusterReport> {
     let probe = async || {
-        let report = nodes.report().await;
-        if met(&report) { Ok(report) } else { Err(report.missing(Goal::Healthy).join("; ")) }
+        let report = nodes.collect_report().await;
+        if met(&report) { Ok(report) } else { Err(report.unmet_conditions(WaitGoal::Healthy).join("; ")) }
     };
     match nodes.wait_until(deadline, probe).await {
         Ok(report) => Ok(report),
-        Err(NotReady::Exited) => Err(nodes.exited_at_start()),
-        Err(NotReady::TimedOut(missing)) => {
+        Err(ReadinessError::Exited) => Err(nodes.startup_exit_error()),
+        Err(ReadinessError::TimedOut(missing)) => {
             let tail = |DevNode { process, .. }: &DevNode| {
                 format!("\nthe end of {}:\n{}", process.log().display(), process.log_tail())
             };
-            let tails: String = nodes.each.iter().map(tail).collect();
+            let tails: String = nodes.nodes.iter().map(tail).collect();
             bail!("timed out after {STARTUP_TIMEOUT:?} waiting until {what}: {missing}{tails}")
         }
     }
 }
 
-/// Returns what to say once the cluster is healthy.
-pub(super) fn welcome(
-    nodes: &Nodes,
+pub(super) fn welcome_message(
+    nodes: &DevCluster,
     raised: &StartedCluster,
-    place: &Place,
-    access: &Access,
+    place: &DevDirectory,
+    access: &DevCredentials,
 ) -> String {
     let program = program_name();
     let path = place.path().display();
     let kept = match place {
-        Place::Kept(_) => "kept there",
-        Place::Scratch(_) => "deleted on exit; --data DIR keeps it",
+        DevDirectory::Persistent(_) => "kept there",
+        DevDirectory::Temporary(_) => "deleted on exit; --data DIR keeps it",
     };
-    let verb = if raised.founded { "bootstrapped" } else { "resumed" };
+    let verb = if raised.is_new { "bootstrapped" } else { "resumed" };
     let seconds = raised.took.as_secs_f32();
     let mut text = format!("{}\n{verb} in {seconds:.1} s\n", raised.report.headline());
-    for node in &nodes.each {
+    for node in &nodes.nodes {
         let (id, http, redis, peer) = (node.id, &node.endpoint, node.redis.any, node.peer);
         let pid = node.process.pid().unwrap_or_default();
         text += &format!("\n  node {id}  {http}  redis {redis}  peer {peer}  pid {pid}");
     }
     text += &format!("\n  data    {path} ({kept})\n  logs    n1.log and so on, in that directory");
     text += "\n\nIn another terminal:\n";
-    let endpoints: Vec<_> = nodes.each.iter().map(|node| node.endpoint.clone()).collect();
+    let endpoints: Vec<_> = nodes.nodes.iter().map(|node| node.endpoint.clone()).collect();
     if endpoints != ENDPOINTS_DEFAULT {
         text += &format!("\n  export STEADFAST_ENDPOINTS={}", endpoints.join(","));
     }

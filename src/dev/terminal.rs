@@ -8,13 +8,11 @@ use std::io::{self, IsTerminal, Stdin, Write};
 
 use rustix::io::Errno;
 use rustix::process::getpgrp;
-use rustix::termios::{
-    LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcgetpgrp, tcsetattr,
-};
+use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcgetpgrp, tcsetattr};
 use tokio::io::unix::AsyncFd;
 
 /// Prints a line, ignoring a closed output.
-pub(super) fn say(text: &str) {
+pub(super) fn print_line(text: &str) {
     let mut stdout = io::stdout().lock();
     drop(writeln!(stdout, "{text}").and_then(|()| stdout.flush()));
 }
@@ -25,14 +23,14 @@ pub(super) fn program_name() -> String {
 
 /// A terminal whose keys are read one by one. Dropping it restores its mode.
 #[derive(Debug)]
-pub(super) struct Keys {
+pub(super) struct RawTerminal {
     stdin: AsyncFd<Stdin>,
-    before: Termios,
+    saved_mode: Termios,
 }
 
-impl Keys {
+impl RawTerminal {
     /// Takes the terminal at standard input. `None`: there is none, or it is not ours.
-    pub(super) fn take() -> Option<Self> {
+    pub(super) fn open() -> Option<Self> {
         let stdin = io::stdin();
         // In the background, as after `dev &`, the terminal belongs to the shell. A terminal that
         // is not a controlling one has no background.
@@ -41,21 +39,18 @@ impl Keys {
         if !stdin.is_terminal() || !(ours || uncontrolled) {
             return None;
         }
-        let before = tcgetattr(&stdin).ok()?;
-        let mut mode = before.clone();
+        let saved_mode = tcgetattr(&stdin).ok()?;
+        let mut mode = saved_mode.clone();
         mode.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
         mode.special_codes[SpecialCodeIndex::VMIN] = 0;
         mode.special_codes[SpecialCodeIndex::VTIME] = 0;
-        #[expect(
-            deprecated,
-            reason = "its successor is unsafe and asks that the descriptor never changes: it is 0"
-        )]
-        let keys = Self { stdin: AsyncFd::new(stdin).ok()?, before };
+        #[expect(deprecated, reason = "its successor is unsafe and asks that the descriptor never changes: it is 0")]
+        let keys = Self { stdin: AsyncFd::new(stdin).ok()?, saved_mode };
         tcsetattr(keys.stdin.get_ref(), OptionalActions::Now, &mode).ok()?;
         Some(keys)
     }
 
-    pub(super) async fn next(&mut self) -> Option<u8> {
+    pub(super) async fn next_key(&mut self) -> Option<u8> {
         loop {
             let mut ready = self.stdin.readable().await.ok()?;
             let mut byte = [0];
@@ -69,9 +64,9 @@ impl Keys {
     }
 }
 
-impl Drop for Keys {
+impl Drop for RawTerminal {
     fn drop(&mut self) {
-        if let Err(error) = tcsetattr(self.stdin.get_ref(), OptionalActions::Now, &self.before) {
+        if let Err(error) = tcsetattr(self.stdin.get_ref(), OptionalActions::Now, &self.saved_mode) {
             tracing::warn!(%error, "cannot restore the terminal mode; run `stty sane`");
         }
     }

@@ -5,51 +5,50 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use steadfast_raft::service::Node;
 
-use super::capacity::Capacity;
-use super::metrics::Metrics;
-use crate::access::{Gate, Login};
-use crate::listener::{ConnectionState, Draining};
-use crate::tls::Tls;
+use super::capacity::HttpCapacity;
+use super::metrics::HttpMetrics;
+use crate::access::{Authenticator, ClientLogin};
+use crate::listener::{ConnectionState, DrainSignal};
+use crate::tls::TlsContext;
 
 /// The state of the HTTP port. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct App {
+pub(crate) struct HttpApp {
     pub(super) node: Node,
     /// Who sent the current request, if it needed a login.
-    pub(super) login: Option<Arc<Login>>,
-    pub(super) gate: Arc<Gate>,
-    pub(super) metrics: Arc<Metrics>,
-    pub(super) capacity: Arc<Capacity>,
-    pub(super) tls: Option<Tls>,
+    pub(super) login: Option<Arc<ClientLogin>>,
+    pub(super) authenticator: Arc<Authenticator>,
+    pub(super) metrics: Arc<HttpMetrics>,
+    pub(super) capacity: Arc<HttpCapacity>,
+    pub(super) tls: Option<TlsContext>,
     /// Passed in, because it is made from the routes, one of which serves it.
     pub(super) openapi: fn() -> Bytes,
 }
 
-/// The client of a request.
 #[derive(Debug)]
-pub(super) struct Caller {
+pub(super) struct HttpCaller {
     pub(super) client: Arc<ConnectionState>,
     /// Signals that the node is stopping or the client has half-closed.
-    pub(super) draining: Draining,
+    pub(super) draining: DrainSignal,
     /// Signals only that the node is stopping.
-    pub(super) stopping: Draining,
+    pub(super) stopping: DrainSignal,
     /// Whether the connection is unencrypted although the node requires TLS.
     pub(super) lacks_tls: bool,
-    pub(super) last_login: LastLogin,
+    pub(super) last_login: CachedLogin,
 }
 
 /// Caches the connection's last credentials, so they are checked once. A proxy may change them per request.
 #[derive(Default)]
-pub(super) struct LastLogin(Mutex<Option<(Vec<u8>, Arc<Login>)>>);
+pub(super) struct CachedLogin(Mutex<Option<(Vec<u8>, Arc<ClientLogin>)>>);
 
-impl std::fmt::Debug for LastLogin {
+impl std::fmt::Debug for CachedLogin {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("LastLogin(secret)")
     }
 }
 
-impl LastLogin {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Option<(Vec<u8>, Arc<Login>)>> {
+impl CachedLogin {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Option<(Vec<u8>, Arc<ClientLogin>)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

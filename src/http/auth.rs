@@ -12,29 +12,29 @@ use base64::engine::general_purpose::STANDARD;
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_raft::service::Node;
-use steadfast_state::permissions::{Category, Need, Permission};
+use steadfast_state::permissions::{AclCategory, CommandPermission, RequiredAccess};
 use subtle::ConstantTimeEq;
 use tokio::time::Instant;
 
-use super::app::{App, Caller};
+use super::app::{HttpApp, HttpCaller};
 use super::body;
 use super::problem::ErrorCode;
-use super::response::{Handled, mutates, outcome};
-use super::route::Route;
-use crate::access::audit::Actor;
-use crate::access::{self, DEFAULT_USER, Login, LoginError};
+use super::response::{HttpHandlerResult, is_mutating, write_outcome_label};
+use super::route::HttpRoute;
+use crate::access::audit::AuditActor;
+use crate::access::{self, ClientLogin, DEFAULT_USER, LoginError};
 
 /// What a change has set, on its way from a handler to the audit log.
 #[derive(Clone)]
 struct AuditDetail(String);
 
 /// Authenticates a request. `None`: no login is required.
-pub(super) async fn log_in(
-    app: &App,
-    caller: &Caller,
-    route: Option<&Route>,
+pub(super) async fn authenticate(
+    app: &HttpApp,
+    caller: &HttpCaller,
+    route: Option<&HttpRoute>,
     headers: &HeaderMap,
-) -> Result<Option<Arc<Login>>, Box<Problem>> {
+) -> Result<Option<Arc<ClientLogin>>, Box<Problem>> {
     let source = caller.client.address;
     let header = headers.get(AUTHORIZATION).map(|it| it.as_bytes()).unwrap_or_default();
     if let Some((last, login)) = &*caller.last_login.lock()
@@ -46,91 +46,78 @@ pub(super) async fn log_in(
     if header.is_empty() && !app.node.token().is_set() || access::has_no_secrets(&app.node) {
         return Ok(None);
     }
-    let Some((name, secret)) = credentials(header) else {
-        app.gate.audit.refused(&Actor::unknown(source), "auth", route.map_or("none", |it| it.name));
+    let Some((name, secret)) = parse_authorization(header) else {
+        app.authenticator.audit.record_denial(&AuditActor::unknown(source), "auth", route.map_or("none", |it| it.name));
         let detail = "this cluster requires a token, and none was sent";
         return Err(ErrorCode::Unauthorized.with_detail(detail));
     };
     *caller.last_login.lock() = None;
-    let login = Box::pin(app.gate.log_in(&app.node, source, name.as_deref(), &secret)).await;
+    let login = Box::pin(app.authenticator.log_in(&app.node, source, name.as_deref(), &secret)).await;
     let login = Arc::new(login.map_err(|error| match error {
-        LoginError::Wrong => ErrorCode::Unauthorized.with_detail(error.to_string()),
+        LoginError::WrongCredentials => ErrorCode::Unauthorized.with_detail(error.to_string()),
         LoginError::Throttled => ErrorCode::TooManyLogins.with_detail(error.to_string()),
-        LoginError::NotReady(_) => {
-            ErrorCode::NotReady.with_hint(error.to_string(), "retry, or use another node")
-        }
+        LoginError::NotReady(_) => ErrorCode::NotReady.with_hint(error.to_string(), "retry, or use another node"),
     })?);
     *caller.last_login.lock() = Some((header.to_vec(), Arc::clone(&login)));
     Ok(Some(login))
 }
 
 /// Returns the name, if there is one, and the secret of an `Authorization` header.
-fn credentials(header: &[u8]) -> Option<(Option<Vec<u8>>, Vec<u8>)> {
+fn parse_authorization(header: &[u8]) -> Option<(Option<Vec<u8>>, Vec<u8>)> {
     let (scheme, rest) = header.split_at(header.iter().position(|byte| *byte == b' ')?);
     if scheme.eq_ignore_ascii_case(b"Bearer") {
         return Some((None, rest.trim_ascii().to_vec()));
     }
-    let pair = STANDARD
-        .decode(rest.trim_ascii())
-        .ok()
-        .filter(|_| scheme.eq_ignore_ascii_case(b"Basic"))?;
+    let pair = STANDARD.decode(rest.trim_ascii()).ok().filter(|_| scheme.eq_ignore_ascii_case(b"Basic"))?;
     // Some clients send Latin-1.
-    let pair = String::from_utf8(pair)
-        .unwrap_or_else(|it| it.as_bytes().iter().copied().map(char::from).collect());
+    let pair = String::from_utf8(pair).unwrap_or_else(|it| it.as_bytes().iter().copied().map(char::from).collect());
     let (name, secret) = pair.split_once(':')?;
     Some((Some(name.into()), secret.into()))
 }
 
 /// Adds a Basic challenge to a 401 once users exist: some clients send passwords only when challenged.
-pub(super) fn offer_passwords(node: &Node, response: &mut Response) {
-    if response.status() == StatusCode::UNAUTHORIZED
-        && node.users().is_ok_and(|it| !it.users.is_empty())
-    {
+pub(super) fn add_basic_challenge(node: &Node, response: &mut Response) {
+    if response.status() == StatusCode::UNAUTHORIZED && node.users().is_ok_and(|it| !it.users.is_empty()) {
         let basic = HeaderValue::from_static("Basic realm=\"steadfast\", charset=\"UTF-8\"");
         response.headers_mut().append(WWW_AUTHENTICATE, basic);
     }
 }
 
 /// Handles an admin route and records changes in the audit log.
-pub(super) async fn administer(
-    app: &App,
-    caller: &Caller,
-    login: &Login,
-    route: &Route,
+pub(super) async fn handle_admin_route(
+    app: &HttpApp,
+    caller: &HttpCaller,
+    login: &ClientLogin,
+    route: &HttpRoute,
     mut request: Request,
-) -> Handled {
-    let permission = Permission::new(route.name, Category::Admin, Need::Admin);
-    let permit = || match login.node.permit(|rights| rights.check(&permission, [])) {
+) -> HttpHandlerResult {
+    let permission = CommandPermission::new(route.name, AclCategory::Admin, RequiredAccess::Admin);
+    let permit = || match login.node.authorize(|rights| rights.check_access(&permission, [])) {
         Ok(_) => Ok(()),
-        Err(_) => Err(ErrorCode::Forbidden
-            .with_detail(format!("{} {} requires an administrator", route.method, route.path))),
+        Err(_) => {
+            Err(ErrorCode::Forbidden.with_detail(format!("{} {} requires an administrator", route.method, route.path)))
+        }
     };
     permit()?;
-    if !mutates(request.method()) {
-        return route.answer(app, caller, request).await;
+    if !is_mutating(request.method()) {
+        return route.call_handler(app, caller, request).await;
     }
     if login.actor.user.as_deref() != Some(DEFAULT_USER) {
         // A client could delay its body until after it has lost admin rights.
         let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
         let sent = std::mem::take(request.body_mut());
-        *request.body_mut() = body::read(sent, limits::VALUE_BYTES_MAX, deadline).await?.into();
+        *request.body_mut() = body::read_body(sent, limits::VALUE_BYTES_MAX, deadline).await?.into();
         permit()?;
     }
     let target = request.uri().path_and_query().map_or("", |target| target.as_str());
-    let mut change = app.gate.audit.change(&login.actor, format!("{} {target}", route.method));
-    let mut handled = route.answer(app, caller, request).await;
-    change.outcome =
-        outcome(handled.as_ref().map_or_else(|it| it.status, |it| it.status().as_u16()));
-    change.detail = handled
-        .as_mut()
-        .ok()
-        .and_then(|it| it.extensions_mut().remove())
-        .map(|AuditDetail(text)| text);
+    let mut change = app.authenticator.audit.begin_change(&login.actor, format!("{} {target}", route.method));
+    let mut handled = route.call_handler(app, caller, request).await;
+    change.outcome = write_outcome_label(handled.as_ref().map_or_else(|it| it.status, |it| it.status().as_u16()));
+    change.detail = handled.as_mut().ok().and_then(|it| it.extensions_mut().remove()).map(|AuditDetail(text)| text);
     handled
 }
 
-/// Attaches the details of a change for the audit log.
-pub(super) fn audited(mut response: Response, detail: String) -> Response {
+pub(super) fn with_audit_detail(mut response: Response, detail: String) -> Response {
     response.extensions_mut().insert(AuditDetail(detail));
     response
 }
@@ -161,14 +148,14 @@ mod tests {
     use steadfast_raft::service::pubsub::notifications::NotifyFlags;
 
     use super::*;
-    use crate::access::edit::{Edit, UserEdit};
-    use crate::access::tests::{CALLERS, allowed, check_table, edit, set_user};
-    use crate::http::fixture::{Connection, with_connection};
+    use crate::access::edit::{AclChange, UserChange};
+    use crate::access::tests::{CALLERS, allowed_callers, change_acl, check_permissions_doc, set_user_change};
+    use crate::http::fixture::{HttpTestConnection, with_connection};
     use crate::http::router::respond;
     use crate::http::routes::ROUTES;
 
     /// Returns a query and body that exercise all of a route's permissions on `app:k`.
-    fn example(route: &Route) -> (&'static str, &'static str) {
+    fn example_request(route: &HttpRoute) -> (&'static str, &'static str) {
         match route.name {
             "put64" | "delete64" | "increment64" => ("?key64=YXBwOms", "{}"),
             "list" | "export" | "watch" => ("?prefix=app:", ""),
@@ -188,101 +175,77 @@ mod tests {
         with_connection(1, async |connection| {
             let mut table = Vec::new();
             for route in ROUTES {
-                let (name, (query, body)) =
-                    (format!("{} {}", route.method, route.path), example(route));
-                let line =
-                    name.replace("{key}", "app:k").replace("{id}", "9").replace(['{', '}'], "")
-                        + query;
+                let (name, (query, body)) = (format!("{} {}", route.method, route.path), example_request(route));
+                let line = name.replace("{key}", "app:k").replace("{id}", "9").replace(['{', '}'], "") + query;
                 let mut seen = [false; 5];
                 for (caller, seen) in CALLERS.into_iter().zip(&mut seen) {
-                    let response = connection.begin(caller, &line, body).await;
+                    let response = connection.send_request(caller, &line, body).await;
                     let failed = response.headers().get(steadfast_cli::api::header::BATCH_FAILED);
                     let refusal = if caller.is_some() { 403 } else { 401 };
                     *seen = response.status() != refusal && failed.is_none_or(|count| count == "0");
                 }
-                assert_eq!(seen, allowed(route.need), "{line}");
-                table.push((format!("{:?}", route.need).to_lowercase(), name, seen));
+                assert_eq!(seen, allowed_callers(route.access), "{line}");
+                table.push((format!("{:?}", route.access).to_lowercase(), name, seen));
             }
-            check_table("HTTP routes", table);
+            check_permissions_doc("HTTP routes", table);
         });
     }
 
     #[test]
-    fn lists_exports_and_conditions_show_no_foreign_key() {
+    fn lists_exports_and_conditions_reveal_no_forbidden_key() {
         with_connection(3, async |connection| {
             for key in ["a-secret", "app:1", "app:2", "b-secret", "other:1", "z-secret"] {
-                connection.ask("admin", &format!("PUT /v1/kv/{key}"), "v").await;
+                connection.request_text("admin", &format!("PUT /v1/kv/{key}"), "v").await;
             }
-            let roles = UserEdit::Roles(["reader", "other"].map(str::to_owned).into());
-            edit(&connection.app.gate, &connection.app.node, &set_user("reader", roles))
+            let roles = UserChange::Roles(["reader", "other"].map(str::to_owned).into());
+            change_acl(&connection.app.authenticator, &connection.app.node, &set_user_change("reader", roles))
                 .await
                 .unwrap();
             for limit in [1, 2, 1_000] {
                 let (mut keys, mut cursor) = (Vec::new(), Some(String::new()));
                 while let Some(from) = cursor {
-                    let page = connection
-                        .ask("reader", &format!("GET /v1/kv?limit={limit}{from}"), "")
-                        .await;
+                    let page = connection.request_text("reader", &format!("GET /v1/kv?limit={limit}{from}"), "").await;
                     let page: Value = serde_json::from_str(&page).unwrap();
-                    keys.extend(
-                        page["items"].as_array().unwrap().iter().map(|it| it["key"].clone()),
-                    );
+                    keys.extend(page["items"].as_array().unwrap().iter().map(|it| it["key"].clone()));
                     cursor = page["cursor"].as_str().map(|next| format!("&cursor={next}"));
                 }
                 assert_eq!(keys, ["app:1", "app:2", "other:1"]);
             }
-            let export = connection.ask("reader", "GET /v1/export", "").await;
-            assert!(
-                export.contains("app:2")
-                    && export.contains("other:1")
-                    && !export.contains("secret")
-            );
+            let export = connection.request_text("reader", "GET /v1/export", "").await;
+            assert!(export.contains("app:2") && export.contains("other:1") && !export.contains("secret"));
             for (line, body) in [
                 ("POST /v1/txn", r#"{"if": [{"key": "a-secret", "exists": true}]}"#),
                 ("GET /v1/kv/a-secret?wait=1s", ""),
                 ("GET /v1/kv/app:1?on_miss=lease", ""),
             ] {
-                assert_eq!(
-                    connection.begin(Some("reader"), line, body).await.status(),
-                    403,
-                    "{line}"
-                );
+                assert_eq!(connection.send_request(Some("reader"), line, body).await.status(), 403, "{line}");
             }
-            let disabled = set_user("reader", UserEdit::Enable(false));
-            edit(&connection.app.gate, &connection.app.node, &disabled).await.unwrap();
-            let refused = connection.begin(Some("reader"), "GET /v1/version", "").await;
+            let disabled = set_user_change("reader", UserChange::Enable(false));
+            change_acl(&connection.app.authenticator, &connection.app.node, &disabled).await.unwrap();
+            let refused = connection.send_request(Some("reader"), "GET /v1/version", "").await;
             assert_eq!(refused.status(), 401);
-            assert_eq!(
-                refused.headers().get_all(WWW_AUTHENTICATE).iter().count(),
-                2,
-                "Bearer and Basic"
-            );
-            let mistyped =
-                connection.begin(Some("admin"), "POST /v1/users/raeder", r#"{"enabled": false}"#);
+            assert_eq!(refused.headers().get_all(WWW_AUTHENTICATE).iter().count(), 2, "Bearer and Basic");
+            let mistyped = connection.send_request(Some("admin"), "POST /v1/users/raeder", r#"{"enabled": false}"#);
             assert_eq!(mistyped.await.status(), 404);
         });
     }
 
     #[test]
-    fn an_admin_deleted_before_its_body_comes_changes_nothing() {
-        with_connection(1, async |Connection { app, caller }| {
+    fn an_admin_deleted_before_its_body_arrives_changes_nothing() {
+        with_connection(1, async |HttpTestConnection { app, caller }| {
             let late = Arc::clone(app);
             let body = axum::body::Body::from_stream(futures_util::stream::once(async move {
-                edit(&late.gate, &late.node, &Edit::DeleteUser("admin")).await.map(|_| "{}")
+                change_acl(&late.authenticator, &late.node, &AclChange::DeleteUser("admin")).await.map(|_| "{}")
             }));
-            let request =
-                Request::post("/v1/placement/pause").header(AUTHORIZATION, "Bearer admin");
-            assert_eq!(
-                Box::pin(respond(app, caller, request.body(body).unwrap())).await.status(),
-                403
-            );
+            let request = Request::post("/v1/placement/pause").header(AUTHORIZATION, "Bearer admin");
+            assert_eq!(Box::pin(respond(app, caller, request.body(body).unwrap())).await.status(), 403);
         });
     }
 
     #[test]
-    fn streams_show_no_foreign_key_and_end_with_the_login() {
+    fn streams_reveal_no_forbidden_key_and_end_when_the_login_does() {
         /// Reads a stream up to a word, or to its end.
-        async fn until(stream: &mut Response, word: &str) -> String {
+        async fn read_until(stream: &mut Response, word: &str) -> String {
             let mut text = String::new();
             while !text.contains(word)
                 && let Some(frame) = stream.frame().await
@@ -293,20 +256,19 @@ mod tests {
         }
         with_connection(1, async |connection| {
             connection.app.node.set_notify_flags(NotifyFlags::parse(b"KEA").unwrap()).await;
-            let mut watch = connection.begin(Some("writer"), "GET /v1/watch", "").await;
-            let mut messages =
-                connection.begin(Some("writer"), "GET /v1/subscribe?pattern=__key*", "").await;
+            let mut watch = connection.send_request(Some("writer"), "GET /v1/watch", "").await;
+            let mut messages = connection.send_request(Some("writer"), "GET /v1/subscribe?pattern=__key*", "").await;
             for key in ["secret", "app:first"] {
-                connection.ask("admin", &format!("PUT /v1/kv/{key}"), "v").await;
+                connection.request_text("admin", &format!("PUT /v1/kv/{key}"), "v").await;
             }
             for stream in [&mut watch, &mut messages] {
-                let seen = until(stream, "app:first").await;
+                let seen = read_until(stream, "app:first").await;
                 assert!(seen.contains("app:first") && !seen.contains("secret"), "{seen}");
             }
-            connection.ask("admin", "DELETE /v1/users/writer", "").await;
-            connection.ask("admin", "PUT /v1/kv/app:later", "v").await;
+            connection.request_text("admin", "DELETE /v1/users/writer", "").await;
+            connection.request_text("admin", "PUT /v1/kv/app:later", "v").await;
             for stream in [&mut watch, &mut messages] {
-                let rest = until(stream, "app:later").await;
+                let rest = read_until(stream, "app:later").await;
                 assert!(rest.contains("revoked") && !rest.contains("app:later"), "{rest}");
             }
         });
@@ -315,18 +277,18 @@ mod tests {
     #[test]
     fn credentials_are_a_bearer_token_or_a_basic_pair() {
         for header in ["Bearer abc", "bearer  abc "] {
-            assert_eq!(credentials(header.as_bytes()), Some((None, b"abc".to_vec())));
+            assert_eq!(parse_authorization(header.as_bytes()), Some((None, b"abc".to_vec())));
         }
         let header = format!("basic {}", STANDARD.encode("ada:a:b"));
-        assert_eq!(credentials(header.as_bytes()), Some((Some(b"ada".to_vec()), b"a:b".to_vec())));
-        assert_eq!(credentials(b"Basic YTrk"), Some((Some(b"a".to_vec()), "\u{e4}".into())));
+        assert_eq!(parse_authorization(header.as_bytes()), Some((Some(b"ada".to_vec()), b"a:b".to_vec())));
+        assert_eq!(parse_authorization(b"Basic YTrk"), Some((Some(b"a".to_vec()), "\u{e4}".into())));
         for header in ["Digest YTpi", "Basic YWI=", "Basic !", "abc", "Bearer", " ", ""] {
-            assert_eq!(credentials(header.as_bytes()), None, "{header}");
+            assert_eq!(parse_authorization(header.as_bytes()), None, "{header}");
         }
     }
 
     #[test]
-    fn only_pages_of_this_address_may_change_something() {
+    fn cross_origin_writes_are_refused() {
         let check = |origin: Option<&'static str>, site: Option<&'static str>| {
             let mut headers = HeaderMap::new();
             headers.insert(HOST, HeaderValue::from_static("db:7301"));
@@ -337,9 +299,7 @@ mod tests {
         assert_eq!(check(None, None), Ok(()));
         assert_eq!(check(Some("http://db:7301"), None), Ok(()));
         assert_eq!(check(Some("https://cache.example"), Some("same-origin")), Ok(()));
-        for foreign in
-            ["http://evil.example", "null", "https://db:7301", "http://db", "http://db:73011"]
-        {
+        for foreign in ["http://evil.example", "null", "https://db:7301", "http://db", "http://db:73011"] {
             for site in [None, Some("cross-site"), Some("same-site"), Some("none")] {
                 assert_eq!(check(Some(foreign), site), Err(403), "{foreign} {site:?}");
             }

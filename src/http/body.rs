@@ -23,37 +23,36 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::problem::ErrorCode;
 
-/// Longest body of a request that needs none.
+/// Maximum body size where none is needed.
 const EMPTY_BYTES_MAX: usize = 1 << 10;
 /// Maximum unread remainder to discard: the size of the largest value.
-const REST_BYTES_MAX: u64 = 1 << 20;
+const DRAIN_BYTES_MAX: u64 = 1 << 20;
 /// Timeout for discarding it, which delays the response.
-const REST_TIMEOUT: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What polling a body yields.
 pub(super) type PolledFrame<E = axum::Error> = Poll<Option<Result<Frame<Bytes>, E>>>;
 
-/// A body lent to a handler.
+/// A body lent to a handler. What the handler leaves unread comes back on drop.
 #[derive(Debug)]
-struct LentBody<B> {
+struct RecoverableBody<B> {
     /// `None` once it has ended.
     body: Option<B>,
     is_begun: bool,
-    desk: Arc<Mutex<Option<UnreadBody<B>>>>,
+    return_slot: Arc<Mutex<Option<UnreadBody<B>>>>,
 }
 
 /// Receives a connection's unread bodies.
 #[derive(Debug)]
-pub(super) struct BodyReturn<B>(Arc<Mutex<Option<UnreadBody<B>>>>);
+pub(super) struct UnreadBodySlot<B>(Arc<Mutex<Option<UnreadBody<B>>>>);
 
-/// What a handler left of a body.
 #[derive(Debug)]
 pub(super) struct UnreadBody<B> {
     body: B,
     is_begun: bool,
 }
 
-impl<B> BodyReturn<B>
+impl<B> UnreadBodySlot<B>
 where
     B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<axum::BoxError>,
@@ -62,16 +61,15 @@ where
         Self(Arc::default())
     }
 
-    /// Lends a body to a handler.
     pub(super) fn lend(&self, body: B) -> Body {
         if body.is_end_stream() {
             return Body::empty();
         }
-        Body::new(LentBody { body: Some(body), is_begun: false, desk: Arc::clone(&self.0) })
+        Body::new(RecoverableBody { body: Some(body), is_begun: false, return_slot: Arc::clone(&self.0) })
     }
 
     /// Returns what came back, unless the handler has read it all.
-    pub(super) fn rest(&self) -> Option<UnreadBody<B>> {
+    pub(super) fn take_unread(&self) -> Option<UnreadBody<B>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
@@ -79,8 +77,8 @@ where
 impl<B: HttpBody<Data = Bytes> + Unpin> UnreadBody<B> {
     /// Discards the rest and returns whether the end was reached. A client that `waits` for
     /// `100 Continue` must not get one now.
-    pub(super) async fn skip(mut self, waits: bool) -> bool {
-        if (waits && !self.is_begun) || REST_BYTES_MAX < self.body.size_hint().lower() {
+    pub(super) async fn drain(mut self, waits: bool) -> bool {
+        if (waits && !self.is_begun) || DRAIN_BYTES_MAX < self.body.size_hint().lower() {
             return false;
         }
         let skipping = async {
@@ -88,17 +86,17 @@ impl<B: HttpBody<Data = Bytes> + Unpin> UnreadBody<B> {
             while let Some(frame) = self.body.frame().await {
                 let Ok(frame) = frame else { return false };
                 bytes += frame.data_ref().map_or(0, |data| data.len() as u64);
-                if REST_BYTES_MAX < bytes {
+                if DRAIN_BYTES_MAX < bytes {
                     return false;
                 }
             }
             true
         };
-        timeout(REST_TIMEOUT, skipping).await.unwrap_or(false)
+        timeout(DRAIN_TIMEOUT, skipping).await.unwrap_or(false)
     }
 }
 
-impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for LentBody<B> {
+impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for RecoverableBody<B> {
     type Data = Bytes;
     type Error = B::Error;
 
@@ -122,19 +120,19 @@ impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for LentBody<B> {
     }
 }
 
-impl<B> Drop for LentBody<B> {
+impl<B> Drop for RecoverableBody<B> {
     fn drop(&mut self) {
         if let Some(body) = self.body.take() {
             let rest = UnreadBody { body, is_begun: self.is_begun };
-            *self.desk.lock().unwrap_or_else(PoisonError::into_inner) = Some(rest);
+            *self.return_slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(rest);
         }
     }
 }
 
 /// Rejects a body not declared as JSON, which could be a cross-site form post. `example` shows what
 /// to send.
-pub(super) fn check_json(headers: &HeaderMap, example: &str) -> Result<(), Box<Problem>> {
-    let media = media(headers);
+pub(super) fn require_json_type(headers: &HeaderMap, example: &str) -> Result<(), Box<Problem>> {
+    let media = media_type(headers);
     if media.eq_ignore_ascii_case("application/json") {
         return Ok(());
     }
@@ -143,51 +141,45 @@ pub(super) fn check_json(headers: &HeaderMap, example: &str) -> Result<(), Box<P
 }
 
 /// Returns the media type without its parameters.
-pub(super) fn media(headers: &HeaderMap) -> &str {
+pub(super) fn media_type(headers: &HeaderMap) -> &str {
     let media = headers.get(CONTENT_TYPE).and_then(|media| media.to_str().ok()).unwrap_or("");
     media.split(';').next().unwrap_or("").trim()
 }
 
 /// Reads a body that is a JSON object of this shape.
-pub(super) fn parse_json<T: DeserializeOwned>(
-    body: &[u8],
-    example: &str,
-) -> Result<T, Box<Problem>> {
+pub(super) fn parse_json_object<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, Box<Problem>> {
     // Derived deserializers also accept arrays for structs.
     if body.iter().find(|byte| !byte.is_ascii_whitespace()) != Some(&b'{') {
         return Err(ErrorCode::BadJson.with_hint("the body is not a JSON object", example));
     }
-    parse(body, example)
+    parse_json_body(body, example)
 }
 
 /// Parses a JSON body. Errors include line and column.
-pub(super) fn parse<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, Box<Problem>> {
-    serde_json::from_slice(body)
-        .map_err(|error| ErrorCode::BadJson.with_hint(error.to_string(), example))
+pub(super) fn parse_json_body<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, Box<Problem>> {
+    serde_json::from_slice(body).map_err(|error| ErrorCode::BadJson.with_hint(error.to_string(), example))
 }
 
 /// Takes the body of a request that needs none: nothing, or an empty object.
-pub(super) async fn read_nothing(
+pub(super) async fn read_empty_body(
     headers: &HeaderMap,
     body: Body,
     example: &str,
     deadline: Instant,
 ) -> Result<(), Box<Problem>> {
     check_length(headers, EMPTY_BYTES_MAX)?;
-    let body = read(body, EMPTY_BYTES_MAX, deadline).await?;
+    let body = read_body(body, EMPTY_BYTES_MAX, deadline).await?;
     if body.is_empty() {
         return Ok(());
     }
-    check_json(headers, example)?;
-    check_nothing(&body, example)
+    require_json_type(headers, example)?;
+    check_empty_body(&body, example)
 }
 
-fn check_nothing(body: &[u8], example: &str) -> Result<(), Box<Problem>> {
+fn check_empty_body(body: &[u8], example: &str) -> Result<(), Box<Problem>> {
     match serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(body) {
         Ok(asked) if asked.is_empty() => Ok(()),
-        Ok(_) | Err(_) => {
-            Err(ErrorCode::BadJson.with_hint("this request takes no fields in its body", example))
-        }
+        Ok(_) | Err(_) => Err(ErrorCode::BadJson.with_hint("this request takes no fields in its body", example)),
     }
 }
 
@@ -199,8 +191,7 @@ pub(super) fn check_encoding(headers: &HeaderMap) -> Result<(), Box<Problem>> {
         coding.is_empty() || coding.eq_ignore_ascii_case(b"identity")
     };
     let mut codings = headers.get_all(CONTENT_ENCODING).iter();
-    let all_plain =
-        |value: &HeaderValue| value.as_bytes().split(|byte| *byte == b',').all(is_plain);
+    let all_plain = |value: &HeaderValue| value.as_bytes().split(|byte| *byte == b',').all(is_plain);
     let Some(encoded) = codings.find(|value| !all_plain(value)) else { return Ok(()) };
     let detail = format!("Content-Encoding: {encoded:?} would be lost");
     Err(ErrorCode::EncodedBody.with_detail(detail))
@@ -214,30 +205,25 @@ pub(super) fn check_length(headers: &HeaderMap, bytes_max: usize) -> Result<(), 
     let length: Option<u64> = length.to_str().ok().and_then(|length| length.parse().ok());
     match length {
         Some(length) if length <= bytes_max as u64 => Ok(()),
-        Some(_) | None => Err(too_large(bytes_max)),
+        Some(_) | None => Err(body_too_large_error(bytes_max)),
     }
 }
 
-/// Reads a whole body.
-pub(super) async fn read(
-    body: Body,
-    bytes_max: usize,
-    deadline: Instant,
-) -> Result<Bytes, Box<Problem>> {
+pub(super) async fn read_body(body: Body, bytes_max: usize, deadline: Instant) -> Result<Bytes, Box<Problem>> {
     if body.size_hint().lower() > bytes_max as u64 {
-        return Err(too_large(bytes_max));
+        return Err(body_too_large_error(bytes_max));
     }
-    timeout_at(deadline, collect(body, bytes_max)).await.unwrap_or_else(|_elapsed| Err(late()))
+    timeout_at(deadline, collect_chunks(body, bytes_max)).await.unwrap_or_else(|_elapsed| Err(body_timeout_error()))
 }
 
 /// Copies chunks into one buffer as they come: a list of tiny ones would take many times their size.
-async fn collect(mut body: Body, bytes_max: usize) -> Result<Bytes, Box<Problem>> {
+async fn collect_chunks(mut body: Body, bytes_max: usize) -> Result<Bytes, Box<Problem>> {
     // A body of one chunk is not copied.
     let (mut first, mut all) = (Bytes::new(), Vec::new());
     while let Some(frame) = body.frame().await {
-        let Ok(chunk) = frame.map_err(|error| incomplete(&error))?.into_data() else { continue };
+        let Ok(chunk) = frame.map_err(|error| truncated_body_error(&error))?.into_data() else { continue };
         if bytes_max < first.len() + all.len() + chunk.len() {
-            return Err(too_large(bytes_max));
+            return Err(body_too_large_error(bytes_max));
         }
         if first.is_empty() && all.is_empty() {
             first = chunk;
@@ -251,18 +237,16 @@ async fn collect(mut body: Body, bytes_max: usize) -> Result<Bytes, Box<Problem>
     Ok(if all.is_empty() { first } else { all.into() })
 }
 
-/// The error for a truncated body.
-pub(super) fn incomplete(error: &dyn std::fmt::Display) -> Box<Problem> {
+pub(super) fn truncated_body_error(error: &dyn std::fmt::Display) -> Box<Problem> {
     let detail = format!("the connection broke or the body's framing is invalid: {error}");
     ErrorCode::BodyIncomplete.with_detail(detail)
 }
 
-/// The error for a body that timed out.
-pub(super) fn late() -> Box<Problem> {
+pub(super) fn body_timeout_error() -> Box<Problem> {
     ErrorCode::BodyTimeout.with_detail("the request timed out before its body arrived")
 }
 
-fn too_large(bytes_max: usize) -> Box<Problem> {
+fn body_too_large_error(bytes_max: usize) -> Box<Problem> {
     let detail = format!("the body has more than {bytes_max} bytes");
     ErrorCode::TooLarge.with_detail(detail)
 }
@@ -280,19 +264,16 @@ mod tests {
     use super::*;
 
     /// A chunked body of unknown length, infinite if `endless`.
-    struct Chunks {
+    struct ChunkedTestBody {
         left: Vec<Bytes>,
         endless: bool,
     }
 
-    impl HttpBody for Chunks {
+    impl HttpBody for ChunkedTestBody {
         type Data = Bytes;
         type Error = Infallible;
 
-        fn poll_frame(
-            mut self: Pin<&mut Self>,
-            _: &mut Context<'_>,
-        ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
             match self.left.pop() {
                 Some(chunk) => Poll::Ready(Some(Ok(Frame::data(chunk)))),
                 None if self.endless => Poll::Pending,
@@ -304,12 +285,12 @@ mod tests {
     async fn read_chunks(sizes: &[usize], endless: bool) -> Result<Bytes, (u16, String)> {
         let left = sizes.iter().map(|size| Bytes::from(vec![0; *size])).collect();
         let deadline = Instant::now() + Duration::from_secs(5);
-        let read = read(Body::new(Chunks { left, endless }), 100, deadline).await;
+        let read = read_body(Body::new(ChunkedTestBody { left, endless }), 100, deadline).await;
         read.map_err(|problem| (problem.status, problem.code))
     }
 
     #[tokio::test]
-    async fn chunks_are_counted_while_they_are_read() {
+    async fn size_limit_applies_while_chunks_are_read() {
         assert_eq!(read_chunks(&[60, 40], false).await.map(|bytes| bytes.len()), Ok(100));
         let refused = Err((413, "too-large".to_owned()));
         assert_eq!(read_chunks(&[60, 41], false).await, refused);
@@ -317,9 +298,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_that_knows_its_length_is_refused_unread() {
+    async fn a_body_declared_too_long_is_refused_unread() {
         let deadline = Instant::now() + Duration::from_secs(5);
-        let read = read(Body::from(vec![0; 101]), 100, deadline).await;
+        let read = read_body(Body::from(vec![0; 101]), 100, deadline).await;
         assert_eq!(read.expect_err("one byte too many").status, 413);
     }
 
@@ -332,8 +313,7 @@ mod tests {
 
     #[test]
     fn a_request_that_needs_no_body_takes_an_empty_object() {
-        let check =
-            |body: &str| check_nothing(body.as_bytes(), "").map_err(|problem| problem.status);
+        let check = |body: &str| check_empty_body(body.as_bytes(), "").map_err(|problem| problem.status);
         assert_eq!(check("{}"), Ok(()));
         for bad in ["[]", "{", r#"{"node": 2}"#, "null"] {
             assert_eq!(check(bad), Err(400), "{bad}");
@@ -342,29 +322,29 @@ mod tests {
 
     /// Lends a body of chunks to a handler that reads so many of them, and returns whether the rest could be
     /// skipped.
-    async fn skipped(sizes: &[usize], endless: bool, read: usize, waits: bool) -> bool {
-        let desk = BodyReturn::new();
+    async fn is_rest_drained(sizes: &[usize], endless: bool, read: usize, waits: bool) -> bool {
+        let desk = UnreadBodySlot::new();
         let left = sizes.iter().map(|size| Bytes::from(vec![0; *size])).collect();
-        let mut lent = desk.lend(Chunks { left, endless });
+        let mut lent = desk.lend(ChunkedTestBody { left, endless });
         for _ in 0..read {
             lent.frame().await;
         }
         drop(lent);
-        match desk.rest() {
-            Some(rest) => rest.skip(waits).await,
+        match desk.take_unread() {
+            Some(rest) => rest.drain(waits).await,
             None => true,
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn unread_body_is_skipped_when_that_is_soon_done() {
+    async fn unread_body_is_drained_only_if_small_and_prompt() {
         const MIB: usize = 1 << 20;
-        assert!(skipped(&[10, 10], false, 3, false).await, "it was read to its end");
-        assert!(skipped(&[10, 10], false, 1, false).await);
-        assert!(skipped(&[MIB - 10, 10], false, 0, false).await);
-        assert!(!skipped(&[MIB - 10, 11], false, 0, false).await, "too much");
-        assert!(!skipped(&[10], true, 0, false).await, "it does not come");
-        assert!(!skipped(&[10], false, 0, true).await, "the client would be told to send it");
-        assert!(skipped(&[10, 10], false, 1, true).await, "it was told before");
+        assert!(is_rest_drained(&[10, 10], false, 3, false).await, "it was read to its end");
+        assert!(is_rest_drained(&[10, 10], false, 1, false).await);
+        assert!(is_rest_drained(&[MIB - 10, 10], false, 0, false).await);
+        assert!(!is_rest_drained(&[MIB - 10, 11], false, 0, false).await, "too much");
+        assert!(!is_rest_drained(&[10], true, 0, false).await, "it does not come");
+        assert!(!is_rest_drained(&[10], false, 0, true).await, "the client would be told to send it");
+        assert!(is_rest_drained(&[10, 10], false, 1, true).await, "it was told before");
     }
 }

@@ -1,4 +1,4 @@
-//! The HTTP port's limits: those of its [listener](crate::listener), and those of its own routes.
+//! The HTTP port's limits: those of its [listener](crate::subscribe_to_news), and those of its own routes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,18 +9,15 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::problem::ErrorCode;
-use super::response::Handled;
-use crate::listener::{
-    CONNECTIONS_MAX, ConnectionTable, ResponseBudget, SPARE_CONNECTIONS, WhenFull,
-};
-use crate::memory::Memory;
+use super::response::HttpHandlerResult;
+use crate::listener::{CONNECTIONS_MAX, ConnectionLimitPolicy, ConnectionTable, ResponseBudget, SPARE_CONNECTIONS};
+use crate::memory::ClientMemoryPools;
 
 /// File descriptors that it takes to serve the most connections, the node's own included.
-pub(crate) const FILES_WANTED: u64 =
-    (CONNECTIONS_MAX + SPARE_CONNECTIONS) as u64 + limits::FILES_RESERVED;
+pub(crate) const FILES_WANTED: u64 = (CONNECTIONS_MAX + SPARE_CONNECTIONS) as u64 + limits::FILES_RESERVED;
 /// Responses up to this size are covered by their connection's memory.
-pub(super) const SMALL_ANSWER_BYTES: usize = 128 << 10;
-/// Most JSON values of a body: more than the longest command has, with each word in an object.
+pub(super) const SMALL_RESPONSE_BYTES: usize = 128 << 10;
+/// Most JSON values of a body: more than the longest command has, with each argument in an object.
 pub(super) const VALUES_MAX: u32 = 40_000;
 /// Estimated memory of a parsed JSON value, besides its text.
 const VALUE_BYTES: usize = 128;
@@ -32,12 +29,12 @@ const PAGES_MAX: usize = 8;
 /// Maximum wait for a page permit, so that pages stuck on a leaderless shard do not block others.
 const PAGE_WAIT_MAX: Duration = Duration::from_secs(1);
 
-const _: () = assert!(2 * (limits::CALL_WORDS_MAX + 2) < VALUES_MAX as usize);
+const _: () = assert!(2 * (limits::CALL_ARGS_MAX + 2) < VALUES_MAX as usize);
 
 /// The budgets of the HTTP port.
 #[derive(Debug)]
-pub(super) struct Capacity {
-    pub(super) memory: Memory,
+pub(super) struct HttpCapacity {
+    pub(super) memory: ClientMemoryPools,
     pub(super) connections: Arc<ConnectionTable>,
     pub(super) responses: Arc<ResponseBudget>,
     pages: Semaphore,
@@ -47,12 +44,12 @@ pub(super) struct Capacity {
     pub(super) import_windows: Arc<Semaphore>,
 }
 
-impl Capacity {
+impl HttpCapacity {
     /// Sizes the budgets. `files` limits the descriptors of this port and of the node itself.
-    pub(super) fn new(files: Option<u64>, memory: Memory) -> Arc<Self> {
+    pub(super) fn new(files: Option<u64>, memory: ClientMemoryPools) -> Arc<Self> {
         // With a very low limit, each gets half.
         let files = files.map(|files| files - limits::FILES_RESERVED.min(files / 2));
-        let connections = ConnectionTable::new(files, &memory, WhenFull::EvictIdle);
+        let connections = ConnectionTable::new(files, &memory, ConnectionLimitPolicy::EvictIdle);
         let values = (memory.http.bytes / VALUE_BYTES).max(VALUES_MAX as usize);
         let windows = (memory.http.bytes / IMPORT_WINDOW_BYTES).max(1);
         Arc::new(Self {
@@ -66,25 +63,25 @@ impl Capacity {
     }
 
     /// Waits briefly for a permit to read a page with values.
-    pub(super) async fn turn(&self) -> Option<SemaphorePermit<'_>> {
+    pub(super) async fn acquire_page_permit(&self) -> Option<SemaphorePermit<'_>> {
         let turn = timeout(PAGE_WAIT_MAX, self.pages.acquire()).await;
         turn.ok().map(|turn| turn.expect("nothing closes this semaphore"))
     }
 
     /// Runs a read. If its response is large and there is no memory for it, drops it, waits for
     /// that memory and reads again.
-    pub(super) async fn read<F: Future<Output = Handled>>(
+    pub(super) async fn read_within_budget<F: Future<Output = HttpHandlerResult>>(
         &self,
         deadline: Instant,
         read: impl Fn() -> F,
-    ) -> Handled {
+    ) -> HttpHandlerResult {
         let response = read().await?;
         let bytes = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
-        if bytes <= SMALL_ANSWER_BYTES || self.responses.has_room_for(bytes) {
+        if bytes <= SMALL_RESPONSE_BYTES || self.responses.has_capacity_for(bytes) {
             return Ok(response);
         }
         drop(response);
-        let room = Box::pin(timeout_at(deadline, self.responses.wait_for_room(bytes)));
+        let room = Box::pin(timeout_at(deadline, self.responses.wait_for_capacity(bytes)));
         let _first = room.await.map_err(|_elapsed| {
             let hint = "wait and retry, set a longer timeout, or raise memory_limit";
             ErrorCode::Overloaded.with_hint("the memory for large responses is used up", hint)
@@ -104,9 +101,9 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn connections_leave_files_to_the_rest_of_the_node() {
+    fn connection_limit_leaves_descriptors_for_the_node() {
         let connections_max =
-            |files| Capacity::new(files, Memory::new(None)).connections.connections_max;
+            |files| HttpCapacity::new(files, ClientMemoryPools::new(None)).connections.connections_max;
         assert_eq!(connections_max(None), CONNECTIONS_MAX);
         assert_eq!(connections_max(Some(1 << 20)), CONNECTIONS_MAX);
         assert_eq!(connections_max(Some(4_096)), 4_096 - 512 - SPARE_CONNECTIONS);
@@ -116,45 +113,45 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn few_pages_are_read_at_once_and_none_waits_for_long() {
-        let capacity = Capacity::new(None, Memory::new(None));
+    async fn concurrent_page_reads_are_limited_with_a_bounded_wait() {
+        let capacity = HttpCapacity::new(None, ClientMemoryPools::new(None));
         let mut turns = Vec::new();
         for _ in 0..PAGES_MAX {
-            turns.push(capacity.turn().await.expect("nobody reads yet"));
+            turns.push(capacity.acquire_page_permit().await.expect("nobody reads yet"));
         }
         let began = Instant::now();
-        let (next, ()) = tokio::join!(capacity.turn(), async {
+        let (next, ()) = tokio::join!(capacity.acquire_page_permit(), async {
             advance(PAGE_WAIT_MAX / 2).await;
             drop(turns.pop());
         });
         assert!(next.is_some() && began.elapsed() < PAGE_WAIT_MAX, "it follows another");
         let began = Instant::now();
-        assert!(capacity.turn().await.is_none());
+        assert!(capacity.acquire_page_permit().await.is_none());
         assert!(PAGE_WAIT_MAX <= began.elapsed(), "it waited in vain");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn large_read_waits_for_readers_and_cuts_off_none() {
-        let capacity = Capacity::new(None, Memory::new(Some(256 << 20)));
+    async fn large_read_waits_for_memory_and_disconnects_no_active_reader() {
+        let capacity = HttpCapacity::new(None, ClientMemoryPools::new(Some(256 << 20)));
         let table = &capacity.connections;
-        let enter = async || table.enter([127, 0, 0, 1].into(), table.permit().await);
+        let enter = async || table.register([127, 0, 0, 1].into(), table.acquire_permit().await);
         let readers = [enter().await, enter().await, enter().await];
         readers.iter().for_each(|reader| reader.begin_large_response(15 << 20));
         let read = async |bytes: usize, timeout: Duration| {
-            let answer = || async { Ok(Response::new(vec![0; bytes].into())) };
-            capacity.read(Instant::now() + timeout, answer).await.map(drop).map_err(|it| it.status)
+            let response = || async { Ok(Response::new(vec![0; bytes].into())) };
+            capacity.read_within_budget(Instant::now() + timeout, response).await.map(drop).map_err(|it| it.status)
         };
-        assert_eq!(read(SMALL_ANSWER_BYTES, SECOND).await, Ok(()));
+        assert_eq!(read(SMALL_RESPONSE_BYTES, SECOND).await, Ok(()));
         assert_eq!(read(1 << 20, SECOND).await, Err(503));
         let (began, reading) = (Instant::now(), async {
             for _ in 0..20 {
-                readers.iter().for_each(|reader| reader.took_piece());
+                readers.iter().for_each(|reader| reader.record_send_progress());
                 sleep(SECOND).await;
             }
             readers[0].end_large_response();
         });
         let waiting = async { (read(1 << 20, 30 * SECOND).await, began.elapsed().as_secs()) };
         assert_eq!(tokio::join!(waiting, reading).0, (Ok(()), 20));
-        assert!(readers.iter().all(|reader| reader.evicted().now_or_never().is_none()));
+        assert!(readers.iter().all(|reader| reader.wait_for_eviction().now_or_never().is_none()));
     }
 }

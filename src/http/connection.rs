@@ -28,38 +28,36 @@ use tokio::io::join;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::app::{App, Caller, LastLogin};
-use super::body::{BodyReturn, PolledFrame};
-use super::capacity::SMALL_ANSWER_BYTES;
+use super::app::{CachedLogin, HttpApp, HttpCaller};
+use super::body::{PolledFrame, UnreadBodySlot};
+use super::capacity::SMALL_RESPONSE_BYTES;
 use super::head::{BUFFER_BYTES_MAX, HEAD_TIMEOUT};
 use super::router::respond;
 use crate::listener::{
-    AcceptedSocket, ClientProtocol, ConnectionSlot, ConnectionState, ConnectionTable, Draining,
-    SharedReader, ShutdownPhase, TimedWriter, linger,
+    AcceptedSocket, ClientProtocol, ConnectionSlot, ConnectionState, ConnectionTable, DrainSignal, SharedReader,
+    ShutdownPhase, TimeoutWriter, drain_before_close,
 };
-use crate::tls::Stream;
+use crate::tls::MaybeTlsStream;
 
-/// Bytes of a large answer that are handed over at once.
-const PIECE_BYTES: usize = 64 << 10;
+/// Bytes of a large response that are handed over at once.
+const WRITE_CHUNK_BYTES: usize = 64 << 10;
 /// How long a request may run after its client half-closed: twice what the slowest response takes.
-const GONE_TIMEOUT: Duration = Duration::from_secs(5);
+const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest lingering close.
 const LINGER_TOTAL_MAX: Duration = Duration::from_secs(30);
 
-/// The client disconnected before its response.
 #[derive(Debug, thiserror::Error)]
 #[error("the client has gone")]
-struct Disconnected;
+struct HttpClientDisconnected;
 
-/// A response body being sent.
-struct Answer {
+struct TrackedResponseBody {
     body: Body,
     /// What is left of a large piece of it.
-    left: Bytes,
+    remaining: Bytes,
     client: Arc<ConnectionState>,
 }
 
-impl ClientProtocol for App {
+impl ClientProtocol for HttpApp {
     const NAME: &str = "HTTP";
 
     fn connections(&self) -> &Arc<ConnectionTable> {
@@ -69,7 +67,8 @@ impl ClientProtocol for App {
     async fn serve(self: Arc<Self>, socket: AcceptedSocket, slot: ConnectionSlot) {
         self.metrics.connections.inc();
         let phase = socket.phase.clone();
-        if let Some((stream, lacks_tls)) = socket.open(HEAD_TIMEOUT, slot.evicted()).await {
+        if let Some((stream, lacks_tls)) = socket.configure_and_handshake(HEAD_TIMEOUT, slot.wait_for_eviction()).await
+        {
             serve_requests(stream, lacks_tls, &self, phase, &slot).await;
         }
         self.metrics.connections.dec();
@@ -77,25 +76,25 @@ impl ClientProtocol for App {
 }
 
 async fn serve_requests(
-    stream: Stream,
+    stream: MaybeTlsStream,
     lacks_tls: bool,
-    app: &Arc<App>,
+    app: &Arc<HttpApp>,
     mut phase: watch::Receiver<ShutdownPhase>,
     slot: &ConnectionSlot,
 ) {
     let (read_half, write_half) = stream.into_split();
     let reader = SharedReader::new(read_half);
-    let io = TokioIo::new(join(reader.clone(), TimedWriter::new(write_half)));
-    let draining = Draining::new(phase.clone(), Some(reader.clone()));
-    let stopping = Draining::new(phase.clone(), None);
-    let caller = &Arc::new(Caller {
+    let io = TokioIo::new(join(reader.clone(), TimeoutWriter::new(write_half)));
+    let draining = DrainSignal::new(phase.clone(), Some(reader.clone()));
+    let stopping = DrainSignal::new(phase.clone(), None);
+    let caller = &Arc::new(HttpCaller {
         client: Arc::clone(slot),
         draining,
         stopping,
         lacks_tls,
-        last_login: LastLogin::default(),
+        last_login: CachedLogin::default(),
     });
-    let (answered_in, reader, body_return) = (&phase.clone(), &reader, &BodyReturn::new());
+    let (answered_in, reader, body_return) = (&phase.clone(), &reader, &UnreadBodySlot::new());
     let service = service_fn(|request: hyper::Request<Incoming>| async move {
         let has_body = !request.body().is_end_stream();
         let waits = has_body && request.headers().contains_key(EXPECT);
@@ -103,30 +102,30 @@ async fn serve_requests(
         let mut response = tokio::select! {
             biased;
             response = respond(app, caller, request.map(|body| body_return.lend(body))) => response,
-            () = gone(reader) => return Err(Disconnected),
+            () = wait_for_disconnect(reader) => return Err(HttpClientDisconnected),
         };
-        let skipped = match has_body.then(|| body_return.rest()).flatten() {
-            Some(rest) => rest.skip(waits).await,
+        let skipped = match has_body.then(|| body_return.take_unread()).flatten() {
+            Some(rest) => rest.drain(waits).await,
             None => true,
         };
         if !skipped || caller.client.is_spare || ShutdownPhase::Draining <= *answered_in.borrow() {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        Ok(response.map(|body| Answer::new(body, Arc::clone(&caller.client))))
+        Ok(response.map(|body| TrackedResponseBody::new(body, Arc::clone(&caller.client))))
     });
     let served = http1_builder().serve_connection(io, service);
     tokio::pin!(served);
     let ended = tokio::select! {
         biased;
         ended = &mut served => Some(ended),
-        () = ShutdownPhase::Closing.reached(&mut phase) => None,
-        () = slot.evicted() => None,
+        () = ShutdownPhase::Closing.wait_until_reached(&mut phase) => None,
+        () = slot.wait_for_eviction() => None,
     };
     let was_idle = slot.is_idle();
     let ended = match ended {
         Some(ended) => ended,
         // Evicted while idle, or stalled.
-        None if slot.is_silent() || slot.is_cut() => return,
+        None if slot.has_sent_nothing() || slot.is_aborted() => return,
         None => {
             served.as_mut().graceful_shutdown();
             let ended = served.await;
@@ -141,8 +140,8 @@ async fn serve_requests(
     }
     let mut reader = reader.clone();
     tokio::select! {
-        _ = timeout(LINGER_TOTAL_MAX, linger(&mut reader, u64::MAX)) => {}
-        () = slot.evicted() => {}
+        _ = timeout(LINGER_TOTAL_MAX, drain_before_close(&mut reader, u64::MAX)) => {}
+        () = slot.wait_for_eviction() => {}
     }
 }
 
@@ -154,59 +153,58 @@ fn http1_builder() -> http1::Builder {
 }
 
 /// Waits until the client has certainly given up.
-async fn gone(reader: &SharedReader) {
-    sleep(GONE_TIMEOUT).await;
-    reader.ended().await;
-    sleep(GONE_TIMEOUT).await;
+async fn wait_for_disconnect(reader: &SharedReader) {
+    sleep(HALF_CLOSE_TIMEOUT).await;
+    reader.wait_for_eof().await;
+    sleep(HALF_CLOSE_TIMEOUT).await;
 }
 
-impl Answer {
+impl TrackedResponseBody {
     fn new(body: Body, client: Arc<ConnectionState>) -> Self {
-        Self { body, left: Bytes::new(), client }
+        Self { body, remaining: Bytes::new(), client }
     }
 
-    /// Takes the next piece of what is left.
-    fn piece(&mut self) -> Bytes {
-        let left = self.left.len();
-        let piece = self.left.split_to(left.min(PIECE_BYTES));
-        if self.left.is_empty() {
+    fn next_chunk(&mut self) -> Bytes {
+        let left = self.remaining.len();
+        let piece = self.remaining.split_to(left.min(WRITE_CHUNK_BYTES));
+        if self.remaining.is_empty() {
             self.client.end_large_response();
         } else {
-            self.client.took_piece();
+            self.client.record_send_progress();
         }
         // A slice keeps the whole buffer alive, and the last ones may be stuck with a stalled client.
-        if left <= BUFFER_BYTES_MAX + PIECE_BYTES { Bytes::copy_from_slice(&piece) } else { piece }
+        if left <= BUFFER_BYTES_MAX + WRITE_CHUNK_BYTES { Bytes::copy_from_slice(&piece) } else { piece }
     }
 }
 
-impl HttpBody for Answer {
+impl HttpBody for TrackedResponseBody {
     type Data = Bytes;
     type Error = axum::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> PolledFrame {
-        if self.left.is_empty() {
+        if self.remaining.is_empty() {
             let frame = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
                 Some(Ok(frame)) => frame,
                 ended => return Poll::Ready(ended),
             };
             match frame.into_data() {
-                Ok(data) if SMALL_ANSWER_BYTES < data.len() => {
+                Ok(data) if SMALL_RESPONSE_BYTES < data.len() => {
                     self.client.begin_large_response(data.len());
-                    self.left = data;
+                    self.remaining = data;
                 }
                 Ok(data) => return Poll::Ready(Some(Ok(Frame::data(data)))),
                 Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
             }
         }
-        Poll::Ready(Some(Ok(Frame::data(self.piece()))))
+        Poll::Ready(Some(Ok(Frame::data(self.next_chunk()))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.left.is_empty() && self.body.is_end_stream()
+        self.remaining.is_empty() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        let (body, left) = (self.body.size_hint(), self.left.len() as u64);
+        let (body, left) = (self.body.size_hint(), self.remaining.len() as u64);
         let mut hint = SizeHint::new();
         hint.set_lower(body.lower() + left);
         if let Some(upper) = body.upper() {
@@ -216,7 +214,7 @@ impl HttpBody for Answer {
     }
 }
 
-impl Drop for Answer {
+impl Drop for TrackedResponseBody {
     fn drop(&mut self) {
         self.client.end_large_response();
         self.client.end_request();
@@ -230,25 +228,24 @@ mod tests {
     use http_body_util::BodyExt;
 
     use super::*;
-    use crate::http::capacity::Capacity;
+    use crate::http::capacity::HttpCapacity;
 
     #[tokio::test]
-    async fn a_large_answer_is_handed_over_in_pieces() {
-        let capacity = Capacity::new(None, crate::memory::Memory::new(None));
-        let slot = capacity
-            .connections
-            .enter(IpAddr::from([127, 0, 0, 1]), capacity.connections.permit().await);
+    async fn a_large_response_is_written_in_chunks() {
+        let capacity = HttpCapacity::new(None, crate::memory::ClientMemoryPools::new(None));
+        let slot =
+            capacity.connections.register(IpAddr::from([127, 0, 0, 1]), capacity.connections.acquire_permit().await);
         for length in [0, 1, BUFFER_BYTES_MAX, BUFFER_BYTES_MAX + 1, 1 << 20] {
             let bytes: Vec<u8> = (0..=250).cycle().take(length).collect();
-            let mut answer = Answer::new(Body::from(bytes.clone()), Arc::clone(&slot));
-            assert_eq!(answer.size_hint().exact(), Some(length as u64));
+            let mut response = TrackedResponseBody::new(Body::from(bytes.clone()), Arc::clone(&slot));
+            assert_eq!(response.size_hint().exact(), Some(length as u64));
             let mut taken = Vec::new();
-            while !answer.is_end_stream() {
-                let frame = answer.frame().await.expect("there is more").expect("memory");
+            while !response.is_end_stream() {
+                let frame = response.frame().await.expect("there is more").expect("memory");
                 let piece = frame.into_data().expect("bytes");
-                assert!(piece.len() <= PIECE_BYTES || length <= BUFFER_BYTES_MAX);
+                assert!(piece.len() <= WRITE_CHUNK_BYTES || length <= BUFFER_BYTES_MAX);
                 taken.extend_from_slice(&piece);
-                assert_eq!(answer.size_hint().exact(), Some((length - taken.len()) as u64));
+                assert_eq!(response.size_hint().exact(), Some((length - taken.len()) as u64));
             }
             assert!(taken == bytes, "{length}");
         }

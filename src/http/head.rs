@@ -23,16 +23,13 @@ pub(super) const BUFFER_BYTES_MAX: usize = 128 << 10;
 /// is lost.
 pub(super) const HEAD_TIMEOUT: Duration = Duration::from_secs(620);
 
-/// Rejects a head that is too long.
-pub(super) fn check(uri: &Uri, headers: &HeaderMap) -> Result<(), Box<Problem>> {
-    let target_bytes =
-        uri.path_and_query().map_or(0, |target: &PathAndQuery| target.as_str().len());
+pub(super) fn check_head_limits(uri: &Uri, headers: &HeaderMap) -> Result<(), Box<Problem>> {
+    let target_bytes = uri.path_and_query().map_or(0, |target: &PathAndQuery| target.as_str().len());
     if TARGET_BYTES_MAX < target_bytes {
         let detail = format!("the target has {target_bytes} bytes, more than {TARGET_BYTES_MAX}");
         return Err(ErrorCode::TargetTooLong.with_detail(detail));
     }
-    let header_bytes: usize =
-        headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+    let header_bytes: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
     if HEADERS_MAX < headers.len() || HEAD_BYTES_MAX < header_bytes {
         let detail = format!(
             "there are {} headers of {header_bytes} bytes; the limits are {HEADERS_MAX} headers \
@@ -49,21 +46,21 @@ mod tests {
     use super::*;
     use axum::http::{HeaderName, HeaderValue};
 
-    fn status(target_bytes: usize, headers: usize, value_bytes: usize) -> Option<u16> {
+    fn refusal_status(target_bytes: usize, headers: usize, value_bytes: usize) -> Option<u16> {
         let uri: Uri = format!("/{}", "x".repeat(target_bytes - 1)).parse().expect("a target");
         let mut map = HeaderMap::new();
         for n in 0..headers {
             let name = HeaderName::try_from(format!("x-{n:02}")).expect("a name");
             map.insert(name, HeaderValue::try_from("v".repeat(value_bytes)).expect("a value"));
         }
-        check(&uri, &map).err().map(|problem| problem.status)
+        check_head_limits(&uri, &map).err().map(|problem| problem.status)
     }
 
     #[test]
-    fn heads_are_bounded() {
-        assert_eq!(status(TARGET_BYTES_MAX, HEADERS_MAX, 1_000), None);
-        assert_eq!(status(TARGET_BYTES_MAX + 1, 1, 1), Some(414));
-        assert_eq!(status(1, HEADERS_MAX + 1, 1), Some(431));
-        assert_eq!(status(1, 1, HEAD_BYTES_MAX), Some(431));
+    fn oversized_request_heads_are_refused() {
+        assert_eq!(refusal_status(TARGET_BYTES_MAX, HEADERS_MAX, 1_000), None);
+        assert_eq!(refusal_status(TARGET_BYTES_MAX + 1, 1, 1), Some(414));
+        assert_eq!(refusal_status(1, HEADERS_MAX + 1, 1), Some(431));
+        assert_eq!(refusal_status(1, 1, HEAD_BYTES_MAX), Some(431));
     }
 }

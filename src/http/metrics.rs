@@ -56,21 +56,19 @@ pub(super) struct ProcessGauges {
     pub(super) memory_parts: Vec<(&'static str, u64)>,
 }
 
-/// The metrics of the server.
 #[derive(Debug)]
-pub(super) struct Metrics {
+pub(super) struct HttpMetrics {
     registry: Registry,
     requests: Family<ResponseLabels, Counter>,
     seconds: Family<RequestLabels, Histogram>,
-    /// Open connections of clients.
     pub(super) connections: Gauge,
 }
 
-impl Metrics {
+impl HttpMetrics {
     pub(super) fn new() -> Self {
         let mut registry = Registry::with_prefix("steadfast_http");
         let requests = Family::default();
-        let seconds = Family::new_with_constructor(latencies as fn() -> Histogram);
+        let seconds = Family::new_with_constructor(latency_histogram as fn() -> Histogram);
         let connections = Gauge::default();
         registry.register("requests", "Requests served", requests.clone());
         registry.register_with_unit(
@@ -83,39 +81,30 @@ impl Metrics {
         Self { registry, requests, seconds, connections }
     }
 
-    /// Counts one request.
-    pub(super) fn count(
-        &self,
-        route: &'static str,
-        method: &Method,
-        status: StatusCode,
-        took: Duration,
-    ) {
-        let method = label(method);
-        self.requests
-            .get_or_create(&ResponseLabels { route, method, status: status.as_u16() })
-            .inc();
+    pub(super) fn record_request(&self, route: &'static str, method: &Method, status: StatusCode, took: Duration) {
+        let method = method_label(method);
+        self.requests.get_or_create(&ResponseLabels { route, method, status: status.as_u16() }).inc();
         self.seconds.get_or_create(&RequestLabels { route, method }).observe(took.as_secs_f64());
     }
 
     /// Returns the node's metrics, the system's and these as one exposition.
-    pub(super) fn expose(&self, node: &str, holdings: &ProcessGauges, format: Format) -> String {
-        let mut text = node.strip_suffix(END).unwrap_or(node).to_owned();
+    pub(super) fn render(&self, node: &str, holdings: &ProcessGauges, format: MetricsFormat) -> String {
+        let mut text = node.strip_suffix(EOF_LINE).unwrap_or(node).to_owned();
         let mut process = Registry::default();
-        register(&mut process, holdings);
+        register_process_metrics(&mut process, holdings);
         encode_registry(&mut text, &process)
             .and_then(|()| encode(&mut text, &self.registry))
             .expect("a string takes all that is written to it");
-        format.of(text)
+        format.encode_exposition(text)
     }
 }
 
 /// Returns the buckets of latencies: from 50 us, doubling, to 13 s.
-fn latencies() -> Histogram {
+fn latency_histogram() -> Histogram {
     Histogram::new(exponential_buckets(0.000_05, 2.0, 19))
 }
 
-fn label(method: &Method) -> &'static str {
+fn method_label(method: &Method) -> &'static str {
     match *method {
         Method::GET => "GET",
         Method::HEAD => "HEAD",
@@ -126,8 +115,8 @@ fn label(method: &Method) -> &'static str {
     }
 }
 
-/// Registers them. Without `/proc` there are none.
-fn register(registry: &mut Registry, holdings: &ProcessGauges) {
+/// Registers nothing without `/proc`.
+fn register_process_metrics(registry: &mut Registry, holdings: &ProcessGauges) {
     let build = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
     registry.register("steadfast_build", "Build information", build);
     let left = holdings.certificate_s.map_or(f64::INFINITY, |seconds| seconds as f64);
@@ -136,12 +125,12 @@ fn register(registry: &mut Registry, holdings: &ProcessGauges) {
     let limit = holdings.memory_limit_bytes.map_or(f64::INFINITY, |bytes| bytes as f64);
     let help = "The memory_limit setting; infinite without a limit";
     registry.register("steadfast_memory_limit_bytes", help, ConstGauge::new(limit));
-    if let Err(error) = of_system(registry, holdings) {
+    if let Err(error) = register_procfs_metrics(registry, holdings) {
         tracing::debug!(%error, "process statistics are unavailable");
     }
 }
 
-fn of_system(registry: &mut Registry, holdings: &ProcessGauges) -> ProcResult<()> {
+fn register_procfs_metrics(registry: &mut Registry, holdings: &ProcessGauges) -> ProcResult<()> {
     let process = Process::myself()?;
     let stat = process.stat()?;
     let seconds = |ticks: u64| ticks as f64 / ticks_per_second() as f64;
@@ -170,22 +159,20 @@ fn of_system(registry: &mut Registry, holdings: &ProcessGauges) -> ProcResult<()
     Ok(())
 }
 
-/// The line that ends an exposition as OpenMetrics, and must stand there once.
-const END: &str = "# EOF\n";
+/// OpenMetrics' terminator, which must appear exactly once.
+const EOF_LINE: &str = "# EOF\n";
 const OPENMETRICS: &str = "application/openmetrics-text";
 
-/// A text format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::http) enum Format {
+pub(in crate::http) enum MetricsFormat {
     OpenMetrics,
     Prometheus,
     /// Valid in both.
     Common,
 }
 
-impl Format {
-    /// Returns the format that a client asks for.
-    pub(in crate::http) fn asked(headers: &HeaderMap) -> Self {
+impl MetricsFormat {
+    pub(in crate::http) fn from_accept_header(headers: &HeaderMap) -> Self {
         let accepted = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
         let (mut openmetrics, mut plain) = (0.0, 0.0);
         for media in accepted.flat_map(|value| value.split(',')) {
@@ -208,7 +195,6 @@ impl Format {
         }
     }
 
-    /// Returns its media type.
     pub(in crate::http) fn content_type(self) -> &'static str {
         match self {
             Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
@@ -217,22 +203,20 @@ impl Format {
     }
 
     /// Converts an OpenMetrics exposition to this format.
-    fn of(self, openmetrics: String) -> String {
+    fn encode_exposition(self, openmetrics: String) -> String {
         match self {
             Self::OpenMetrics => openmetrics,
-            Self::Prometheus | Self::Common => self.convert(&openmetrics),
+            Self::Prometheus | Self::Common => self.convert_from_openmetrics(&openmetrics),
         }
     }
 
-    fn convert(self, openmetrics: &str) -> String {
+    fn convert_from_openmetrics(self, openmetrics: &str) -> String {
         let mut text = String::with_capacity(openmetrics.len());
         let (mut help, is_common) = ("", self == Self::Common);
         for line in openmetrics.lines() {
             if let Some(described) = line.strip_prefix("# HELP ") {
                 help = described.split_once(' ').map_or("", |(_, help)| help);
-            } else if let Some((name, kind)) =
-                line.strip_prefix("# TYPE ").and_then(|typed| typed.split_once(' '))
-            {
+            } else if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|typed| typed.split_once(' ')) {
                 let (end, kind) = match kind {
                     "info" => ("_info", Some("gauge")),
                     "counter" if !is_common => ("_total", Some("counter")),
@@ -242,9 +226,7 @@ impl Format {
                     kind => ("", Some(kind)),
                 };
                 writeln!(text, "# HELP {name}{end} {help}")
-                    .and_then(|()| {
-                        kind.map_or(Ok(()), |it| writeln!(text, "# TYPE {name}{end} {it}"))
-                    })
+                    .and_then(|()| kind.map_or(Ok(()), |it| writeln!(text, "# TYPE {name}{end} {it}")))
                     .expect("a string takes all that is written to it");
             } else if !line.starts_with('#') {
                 text.push_str(line);
@@ -252,7 +234,7 @@ impl Format {
             }
         }
         if is_common {
-            text.push_str(END);
+            text.push_str(EOF_LINE);
         }
         text
     }
@@ -263,11 +245,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_expositions_end_once() {
-        let metrics = Metrics::new();
-        metrics.count("kv", &Method::PUT, StatusCode::CREATED, Duration::from_millis(3));
+    fn both_metrics_formats_have_one_eof_line() {
+        let metrics = HttpMetrics::new();
+        metrics.record_request("kv", &Method::PUT, StatusCode::CREATED, Duration::from_millis(3));
         let node = "# TYPE node_things counter\nnode_things_total 1\n# EOF\n";
-        let text = metrics.expose(node, &ProcessGauges::default(), Format::OpenMetrics);
+        let text = metrics.render(node, &ProcessGauges::default(), MetricsFormat::OpenMetrics);
         assert!(text.starts_with("# TYPE node_things counter\n"), "{text}");
         assert_eq!(text.matches("# EOF").count(), 1, "{text}");
         assert!(text.ends_with("# EOF\n"), "{text}");
@@ -278,62 +260,53 @@ mod tests {
     }
 
     #[test]
-    fn clients_cannot_invent_labels() {
-        assert_eq!(label(&"BREW".parse().expect("a method")), "other");
+    fn unknown_methods_share_one_label() {
+        assert_eq!(method_label(&"BREW".parse().expect("a method")), "other");
     }
 
     #[test]
     fn process_metrics_come_from_the_os() {
-        let text = Metrics::new().expose("", &ProcessGauges::default(), Format::Prometheus);
+        let text = HttpMetrics::new().render("", &ProcessGauges::default(), MetricsFormat::Prometheus);
         let value = |name: &str| {
             let sample = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-            sample
-                .unwrap_or_else(|| panic!("no {name} in {text}"))
-                .parse::<f64>()
-                .expect("a number")
+            sample.unwrap_or_else(|| panic!("no {name} in {text}")).parse::<f64>().expect("a number")
         };
         assert!(1e6 < value("process_resident_memory_bytes"));
         assert!(1e9 < value("process_start_time_seconds"));
         assert!(0.0 <= value("process_cpu_seconds_total"));
         assert!((3.0..value("process_max_fds")).contains(&value("process_open_fds")));
         let version = env!("CARGO_PKG_VERSION");
-        assert!(
-            text.contains(&format!("steadfast_build_info{{version=\"{version}\"}} 1\n")),
-            "{text}"
-        );
+        assert!(text.contains(&format!("steadfast_build_info{{version=\"{version}\"}} 1\n")), "{text}");
     }
 
     #[test]
-    fn a_client_gets_the_format_that_it_would_rather_have() {
+    fn accept_header_selects_the_metrics_format() {
         let asked = |accept: &[&'static str]| {
             let mut headers = HeaderMap::new();
             for accept in accept {
                 headers.append(ACCEPT, accept.parse().expect("a header value"));
             }
-            Format::asked(&headers)
+            MetricsFormat::from_accept_header(&headers)
         };
         let prometheus = "application/openmetrics-text;version=1.0.0;escaping=allow-utf-8;q=0.6,\
                           application/openmetrics-text;version=0.0.1;q=0.5,text/plain;version=1.0.0;q=0.4,\
                           text/plain;version=0.0.4;q=0.3,*/*;q=0.2";
-        assert_eq!(asked(&[prometheus]), Format::OpenMetrics);
-        assert_eq!(asked(&["application/openmetrics-text"]), Format::OpenMetrics);
-        assert_eq!(
-            asked(&["text/plain;q=0.5", "Application/OpenMetrics-Text"]),
-            Format::OpenMetrics
-        );
+        assert_eq!(asked(&[prometheus]), MetricsFormat::OpenMetrics);
+        assert_eq!(asked(&["application/openmetrics-text"]), MetricsFormat::OpenMetrics);
+        assert_eq!(asked(&["text/plain;q=0.5", "Application/OpenMetrics-Text"]), MetricsFormat::OpenMetrics);
         for plain in [
             &["text/plain;version=0.0.4"][..],
             &["text/plain;version=0.0.4;q=0.6, application/openmetrics-text; q=0.3"],
         ] {
-            assert_eq!(asked(plain), Format::Prometheus, "{plain:?}");
+            assert_eq!(asked(plain), MetricsFormat::Prometheus, "{plain:?}");
         }
         for neither in [&[][..], &["*/*"], &["application/openmetrics-text;q=0"]] {
-            assert_eq!(asked(neither), Format::Common, "{neither:?}");
+            assert_eq!(asked(neither), MetricsFormat::Common, "{neither:?}");
         }
     }
 
     #[test]
-    fn types_and_names_are_those_of_the_format() {
+    fn metric_types_and_names_follow_the_format() {
         let openmetrics = "\
 # HELP a Counts.
 # TYPE a counter
@@ -364,7 +337,7 @@ c_total 2
 # TYPE d_seconds histogram
 d_seconds_bucket{le=\"+Inf\"} 3
 ";
-        assert_eq!(Format::Prometheus.of(openmetrics.to_owned()), expected);
-        assert_eq!(Format::OpenMetrics.of(openmetrics.to_owned()), openmetrics);
+        assert_eq!(MetricsFormat::Prometheus.encode_exposition(openmetrics.to_owned()), expected);
+        assert_eq!(MetricsFormat::OpenMetrics.encode_exposition(openmetrics.to_owned()), openmetrics);
     }
 }

@@ -1,4 +1,4 @@
-//! The HTTP API (D11): it only parses requests and renders responses.
+//! The HTTP API (decision 21): it only parses requests and renders responses.
 //!
 //! ```text
 //!   connection  one client of the listener
@@ -26,13 +26,13 @@ use std::sync::Arc;
 
 use steadfast_raft::service::Node;
 
-pub(crate) use self::app::App;
-use self::capacity::Capacity;
+pub(crate) use self::app::HttpApp;
 pub(crate) use self::capacity::FILES_WANTED;
-use self::metrics::Metrics;
-use crate::access::Gate;
-use crate::memory::Memory;
-use crate::tls::Tls;
+use self::capacity::HttpCapacity;
+use self::metrics::HttpMetrics;
+use crate::access::Authenticator;
+use crate::memory::ClientMemoryPools;
+use crate::tls::TlsContext;
 
 mod app;
 mod auth;
@@ -47,8 +47,8 @@ mod fixture;
 mod head;
 mod kv;
 mod list;
-mod many;
 mod metrics;
+mod multi_key;
 mod openapi;
 mod prefix;
 mod problem;
@@ -59,16 +59,16 @@ mod router;
 mod routes;
 mod upload;
 
-impl App {
+impl HttpApp {
     /// `files` limits the descriptors of the port and of the node itself.
     pub(crate) fn new(
         node: Node,
-        gate: Arc<Gate>,
-        tls: Option<Tls>,
+        authenticator: Arc<Authenticator>,
+        tls: Option<TlsContext>,
         files: Option<u64>,
-        memory: Memory,
+        memory: ClientMemoryPools,
     ) -> Self {
-        let (metrics, capacity) = (Arc::new(Metrics::new()), Capacity::new(files, memory));
-        Self { node, login: None, gate, metrics, capacity, tls, openapi: openapi::document }
+        let (metrics, capacity) = (Arc::new(HttpMetrics::new()), HttpCapacity::new(files, memory));
+        Self { node, login: None, authenticator, metrics, capacity, tls, openapi: openapi::openapi_document }
     }
 }

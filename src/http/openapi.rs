@@ -1,7 +1,7 @@
 //! The API as an OpenAPI 3.1 document, served at `/openapi.json` and checked in under `docs/`.
 //!
 //! Body schemas are derived from the wire types, and operations from the table of
-//! [`routes`](super::routes). Tests compare the result with the copy in `docs/`, with
+//! [`routes`](super::routes_from_openapi). Tests compare the result with the copy in `docs/`, with
 //! `docs/http.md` and with a real node.
 
 use std::collections::BTreeSet;
@@ -21,40 +21,38 @@ use steadfast_cli::api::schema::{BASE64URL, BASE64URL_OR_NONE, DURATION};
 use steadfast_codec::limits;
 
 use super::events::stream::EVENT_STREAM;
-use super::metrics::Format;
+use super::metrics::MetricsFormat;
 use super::problem::ErrorCode;
-use super::route::{BodyKind, Route};
+use super::route::{BodyKind, HttpRoute};
 use super::routes::ROUTES;
 
-/// The document, rendered once.
-static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| Bytes::from(render()));
+static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| Bytes::from(render_document()));
 
-/// Returns the document.
-pub(super) fn document() -> Bytes {
+pub(super) fn openapi_document() -> Bytes {
     DOCUMENT.clone()
 }
 
 /// Generates schemas. Request types may accept more forms than responses use.
-struct Schemas {
+struct SchemaGenerators {
     requests: SchemaGenerator,
-    answers: SchemaGenerator,
+    responses: SchemaGenerator,
 }
 
-impl Schemas {
+impl SchemaGenerators {
     fn new() -> Self {
         let settings = SchemaSettings::draft2020_12().with(|settings| {
             settings.definitions_path = "/components/schemas".into();
             settings.meta_schema = None;
-            settings.transforms.push(Box::new(RecursiveTransform(list_words)));
+            settings.transforms.push(Box::new(RecursiveTransform(collapse_string_enums)));
         });
         let requests = settings.clone().for_deserialize().into_generator();
-        Self { requests, answers: settings.for_serialize().into_generator() }
+        Self { requests, responses: settings.for_serialize().into_generator() }
     }
 
-    /// Returns the schemas of all types that were met.
-    fn definitions(mut self) -> Map<String, Value> {
+    /// Returns the schemas of all visited types.
+    fn into_definitions(mut self) -> Map<String, Value> {
         let mut all = self.requests.take_definitions(true);
-        for (name, schema) in self.answers.take_definitions(true) {
+        for (name, schema) in self.responses.take_definitions(true) {
             let other = all.insert(name.clone(), schema.clone());
             assert!(other.is_none_or(|it| it == schema), "{name} is read and written differently");
         }
@@ -63,14 +61,13 @@ impl Schemas {
 }
 
 /// Collapses single-string alternatives into one enum, which client generators map to one type.
-fn list_words(schema: &mut Schema) {
+fn collapse_string_enums(schema: &mut Schema) {
     let alternatives = schema.get("oneOf").and_then(Value::as_array).cloned().unwrap_or_default();
     let words: Vec<_> = alternatives.iter().filter_map(|it| it.get("const")).collect();
     if words.is_empty() || words.len() < alternatives.len() {
         return;
     }
-    let mut description =
-        schema.get("description").and_then(Value::as_str).unwrap_or("").to_owned();
+    let mut description = schema.get("description").and_then(Value::as_str).unwrap_or("").to_owned();
     for one in &alternatives {
         let text = |name| one.get(name).and_then(Value::as_str).unwrap_or_default();
         description.push_str(&format!("\n- `{}`: {}", text("const"), text("description")));
@@ -80,16 +77,16 @@ fn list_words(schema: &mut Schema) {
     schema.ensure_object().extend(listed.as_object().cloned().unwrap_or_default());
 }
 
-fn render() -> String {
-    let mut schemas = Schemas::new();
-    let problem = schemas.answers.subschema_for::<Problem>().to_value();
+fn render_document() -> String {
+    let mut schemas = SchemaGenerators::new();
+    let problem = schemas.responses.subschema_for::<Problem>().to_value();
     let (mut paths, mut responses) = (Map::new(), Map::new());
     for route in ROUTES {
         let path = paths.entry(route.path).or_insert_with(|| json!({}));
-        path[route.method.to_lowercase()] = operation(route, &mut schemas);
-        for status in statuses(route) {
+        path[route.method.to_lowercase()] = describe_operation(route, &mut schemas);
+        for status in problem_statuses(route) {
             let name = format!("Problem{status}");
-            responses.entry(name).or_insert_with(|| refusal(status, &problem));
+            responses.entry(name).or_insert_with(|| describe_problem(status, &problem));
         }
     }
     responses.insert(
@@ -126,7 +123,7 @@ fn render() -> String {
                 "token": { "type": "http", "scheme": "bearer" },
                 "password": { "type": "http", "scheme": "basic" },
             },
-            "schemas": schemas.definitions(),
+            "schemas": schemas.into_definitions(),
         },
     });
     let mut text = serde_json::to_string_pretty(&document).expect("JSON becomes text");
@@ -134,17 +131,16 @@ fn render() -> String {
     text
 }
 
-/// Returns the statuses of a route's problems: its own, and those that any request can meet.
-fn statuses(route: &Route) -> BTreeSet<u16> {
-    route.problems.iter().copied().chain([401, 403, 414, 429, 431, 500]).collect()
+/// Returns a route's problem statuses: its own, and those common to all requests.
+fn problem_statuses(route: &HttpRoute) -> BTreeSet<u16> {
+    route.error_statuses.iter().copied().chain([401, 403, 414, 429, 431, 500]).collect()
 }
 
 /// Describes the problems of a status, with their codes.
-fn refusal(status: u16, problem: &Value) -> Value {
+fn describe_problem(status: u16, problem: &Value) -> Value {
     let codes = ErrorCode::ALL.iter().map(|code| code.spec());
     let codes = codes.filter(|code| code.statuses.contains(&status));
-    let codes =
-        codes.map(|code| format!("- `{}`: {}", code.name, code.meaning)).collect::<Vec<_>>();
+    let codes = codes.map(|code| format!("- `{}`: {}", code.name, code.meaning)).collect::<Vec<_>>();
     json!({
         "description": format!("`code` says why:\n\n{}", codes.join("\n")),
         "headers": problem_headers(status),
@@ -152,8 +148,7 @@ fn refusal(status: u16, problem: &Value) -> Value {
     })
 }
 
-/// Returns what a route is about.
-fn tag(route: &Route) -> &'static str {
+fn route_tag(route: &HttpRoute) -> &'static str {
     match route.label {
         "cluster" | "node" => route.label,
         "publish" | "subscribe" => "channels",
@@ -162,7 +157,7 @@ fn tag(route: &Route) -> &'static str {
 }
 
 /// Describes a body by its media types.
-fn content(kind: BodyKind, schemas: &mut SchemaGenerator) -> Option<Value> {
+fn describe_body_content(kind: BodyKind, schemas: &mut SchemaGenerator) -> Option<Value> {
     // Non-JSON bodies need a schema too, or generated clients omit them.
     let bytes = json!({ "schema": { "type": "string", "format": "binary" } });
     let mut text = json!({ "schema": { "type": "string" } });
@@ -177,36 +172,34 @@ fn content(kind: BodyKind, schemas: &mut SchemaGenerator) -> Option<Value> {
             json!({ NDJSON: text, EVENT_STREAM: text })
         }
         BodyKind::Metrics => json!({
-            Format::Prometheus.content_type(): text,
-            Format::OpenMetrics.content_type(): text,
+            MetricsFormat::Prometheus.content_type(): text,
+            MetricsFormat::OpenMetrics.content_type(): text,
         }),
         BodyKind::Json(schema) => json!({ "application/json": { "schema": schema(schemas) } }),
     })
 }
 
-fn operation(route: &Route, schemas: &mut Schemas) -> Value {
-    let mut operation =
-        json!({ "operationId": route.name, "tags": [tag(route)], "summary": route.summary });
+fn describe_operation(route: &HttpRoute, schemas: &mut SchemaGenerators) -> Value {
+    let mut operation = json!({ "operationId": route.name, "tags": [route_tag(route)], "summary": route.summary });
     if !route.parameters.is_empty() {
         let each = route.parameters.iter();
         operation["parameters"] =
             each.map(|name| json!({ "$ref": format!("#/components/parameters/{name}") })).collect();
     }
-    if let Some(content) = content(route.body, &mut schemas.requests) {
+    if let Some(content) = describe_body_content(route.body, &mut schemas.requests) {
         // An empty message is one, too.
         let required = route.name != "publish";
         operation["requestBody"] = json!({ "required": required, "content": content });
     }
     let mut responses = Map::new();
-    for (status, what, answer) in route.answers {
-        let mut response =
-            json!({ "description": what, "headers": success_headers(route, *status) });
-        if let Some(content) = content(*answer, &mut schemas.answers) {
+    for (status, what, answer) in route.responses {
+        let mut response = json!({ "description": what, "headers": success_headers(route, *status) });
+        if let Some(content) = describe_body_content(*answer, &mut schemas.responses) {
             response["content"] = content;
         }
         responses.insert(status.to_string(), response);
     }
-    for status in statuses(route) {
+    for status in problem_statuses(route) {
         let problem = format!("#/components/responses/Problem{status}");
         responses.insert(status.to_string(), json!({ "$ref": problem }));
     }
@@ -215,62 +208,45 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
     operation
 }
 
-/// What a header holds.
 #[derive(Clone, Copy, Debug)]
-enum HeaderKind {
+enum HeaderValueType {
     Text,
     Number,
     Flag,
 }
 
 /// All non-standard response headers: name, type and description.
-const HEADERS: &[(&str, HeaderKind, &str)] = &[
-    ("accept-encoding", HeaderKind::Text, "Accepted body encodings: none."),
-    ("allow", HeaderKind::Text, "The methods that the path supports."),
-    (
-        "cache-control",
-        HeaderKind::Text,
-        "Whether the response may be cached; caches must always revalidate.",
-    ),
-    (
-        "content-security-policy",
-        HeaderKind::Text,
-        "Stops browsers from running a value as a page of this origin.",
-    ),
-    ("etag", HeaderKind::Text, "The key's version, quoted, for conditional requests."),
-    ("location", HeaderKind::Text, "The URL to request."),
-    ("retry-after", HeaderKind::Number, "Seconds after which the same request may succeed."),
-    (header::SERVER_TIMING, HeaderKind::Text, "Server processing time, in milliseconds."),
-    (header::APPLIED, HeaderKind::Number, "The shard's revision as of the response."),
-    (header::BATCH_FAILED, HeaderKind::Number, "The number of items not executed."),
-    (header::CONSISTENCY, HeaderKind::Text, "The consistency level of the response."),
-    (header::EXISTED, HeaderKind::Flag, "Whether the key existed."),
-    (header::EXPIRES_IN, HeaderKind::Number, "The key's remaining TTL, in milliseconds."),
-    (header::IMPORT_LINES, HeaderKind::Number, "The number of lines known to be imported."),
-    (header::LEADER, HeaderKind::Number, "The shard's leader."),
-    (
-        header::LEASE,
-        HeaderKind::Text,
-        "A miss lease: fetch the value and store it with this as `If-Match`.",
-    ),
-    (
-        header::LOG_TIME,
-        HeaderKind::Number,
-        "The shard's clock as of the response, in Unix milliseconds.",
-    ),
-    (header::MAP_EPOCH, HeaderKind::Number, "The version of the slot map."),
-    (header::NODE, HeaderKind::Number, "The node that served the request."),
-    (header::REVISION, HeaderKind::Number, "The key's version, as an increasing number."),
-    (header::SHARD, HeaderKind::Number, "The shard of the key."),
-    (header::STALE_MS, HeaderKind::Number, "How long the value has been stale, in milliseconds."),
-    (header::STALENESS_MS, HeaderKind::Number, "The maximum staleness of the response."),
-    (header::TERM, HeaderKind::Text, "The leader's term: `5.2` is term 5, led by node 2."),
-    ("www-authenticate", HeaderKind::Text, "The authentication scheme."),
-    ("x-content-type-options", HeaderKind::Text, "Disables content type sniffing."),
+const HEADERS: &[(&str, HeaderValueType, &str)] = &[
+    ("accept-encoding", HeaderValueType::Text, "Accepted body encodings: none."),
+    ("allow", HeaderValueType::Text, "The methods that the path supports."),
+    ("cache-control", HeaderValueType::Text, "Whether the response may be cached; caches must always revalidate."),
+    ("content-security-policy", HeaderValueType::Text, "Stops browsers from running a value as a page of this origin."),
+    ("etag", HeaderValueType::Text, "The key's version, quoted, for conditional requests."),
+    ("location", HeaderValueType::Text, "The URL to request."),
+    ("retry-after", HeaderValueType::Number, "Seconds after which the same request may succeed."),
+    (header::SERVER_TIMING, HeaderValueType::Text, "Server processing time, in milliseconds."),
+    (header::APPLIED, HeaderValueType::Number, "The shard's revision as of the response."),
+    (header::BATCH_FAILED, HeaderValueType::Number, "The number of items not executed."),
+    (header::CONSISTENCY, HeaderValueType::Text, "The consistency level of the response."),
+    (header::EXISTED, HeaderValueType::Flag, "Whether the key existed."),
+    (header::EXPIRES_IN, HeaderValueType::Number, "The key's remaining TTL, in milliseconds."),
+    (header::IMPORT_LINES, HeaderValueType::Number, "The number of lines known to be imported."),
+    (header::LEADER, HeaderValueType::Number, "The shard's leader."),
+    (header::LEASE, HeaderValueType::Text, "A miss lease: fetch the value and store it with this as `If-Match`."),
+    (header::LOG_TIME, HeaderValueType::Number, "The shard's clock as of the response, in Unix milliseconds."),
+    (header::MAP_EPOCH, HeaderValueType::Number, "The version of the slot map."),
+    (header::NODE, HeaderValueType::Number, "The node that served the request."),
+    (header::REVISION, HeaderValueType::Number, "The key's version, as an increasing number."),
+    (header::SHARD, HeaderValueType::Number, "The shard of the key."),
+    (header::STALE_MS, HeaderValueType::Number, "How long the value has been stale, in milliseconds."),
+    (header::STALENESS_MS, HeaderValueType::Number, "The maximum staleness of the response."),
+    (header::TERM, HeaderValueType::Text, "The leader's term: `5.2` is term 5, led by node 2."),
+    ("www-authenticate", HeaderValueType::Text, "The authentication scheme."),
+    ("x-content-type-options", HeaderValueType::Text, "Disables content type sniffing."),
 ];
 
 /// Headers of every key response.
-const FACTS: &[&str] = &[
+const METADATA_HEADERS: &[&str] = &[
     "cache-control",
     header::SERVER_TIMING,
     header::APPLIED,
@@ -282,24 +258,16 @@ const FACTS: &[&str] = &[
     header::SHARD,
     header::TERM,
 ];
-/// Headers of a version.
-const VERSION: &[&str] = &["etag", header::REVISION, header::EXPIRES_IN];
-/// Headers of a value.
-const VALUE: &[&str] = &[
-    "content-security-policy",
-    "x-content-type-options",
-    header::LEASE,
-    header::STALE_MS,
-    header::STALENESS_MS,
-];
+const VERSION_HEADERS: &[&str] = &["etag", header::REVISION, header::EXPIRES_IN];
+const VALUE_HEADERS: &[&str] =
+    &["content-security-policy", "x-content-type-options", header::LEASE, header::STALE_MS, header::STALENESS_MS];
 
-/// Returns all headers, by name.
 fn all_headers() -> Value {
     let described = HEADERS.iter().map(|(name, kind, what)| {
         let kind = match kind {
-            HeaderKind::Text => "string",
-            HeaderKind::Number => "integer",
-            HeaderKind::Flag => "boolean",
+            HeaderValueType::Text => "string",
+            HeaderValueType::Number => "integer",
+            HeaderValueType::Flag => "boolean",
         };
         let header = json!({ "description": what, "schema": { "type": kind } });
         ((*name).to_owned(), header)
@@ -307,49 +275,41 @@ fn all_headers() -> Value {
     described.collect::<Map<_, _>>().into()
 }
 
-/// Returns the headers of a success.
-fn success_headers(route: &Route, status: u16) -> Value {
+fn success_headers(route: &HttpRoute, status: u16) -> Value {
     let is_list = route.name == "list";
     let groups: &[&[&str]] = match (route.path, status) {
-        (_, 307) => {
-            &[&["cache-control", "location", header::SERVER_TIMING, header::LEADER, header::SHARD]]
-        }
+        (_, 307) => &[&["cache-control", "location", header::SERVER_TIMING, header::LEADER, header::SHARD]],
         (_, 202) => &[&["cache-control", "location"]],
-        ("/v1/kv", _) if is_list => {
-            &[&["cache-control", header::SERVER_TIMING, header::CONSISTENCY]]
-        }
-        ("/v1/kv" | "/v1/kv/{key}", 204) => &[FACTS, &[header::EXISTED, header::REVISION]],
-        ("/v1/kv/{key}", 200 | 304) if route.method != "PUT" => &[FACTS, VERSION, VALUE],
+        ("/v1/kv", _) if is_list => &[&["cache-control", header::SERVER_TIMING, header::CONSISTENCY]],
+        ("/v1/kv" | "/v1/kv/{key}", 204) => &[METADATA_HEADERS, &[header::EXISTED, header::REVISION]],
+        ("/v1/kv/{key}", 200 | 304) if route.method != "PUT" => &[METADATA_HEADERS, VERSION_HEADERS, VALUE_HEADERS],
         ("/v1/kv" | "/v1/kv/{key}" | "/v1/incr" | "/v1/incr/{key}" | "/v1/txn", _) => {
-            &[FACTS, VERSION]
+            &[METADATA_HEADERS, VERSION_HEADERS]
         }
-        ("/v1/command", _) => &[FACTS, &[header::STALENESS_MS]],
-        ("/v1/mget" | "/v1/batch", _) => {
-            &[&["cache-control", header::SERVER_TIMING, header::BATCH_FAILED]]
-        }
+        ("/v1/command", _) => &[METADATA_HEADERS, &[header::STALENESS_MS]],
+        ("/v1/mget" | "/v1/batch", _) => &[&["cache-control", header::SERVER_TIMING, header::BATCH_FAILED]],
         _ => &[&["cache-control"]],
     };
-    references(&groups.concat())
+    header_refs(&groups.concat())
 }
 
-/// Returns the headers of a problem with this status.
 fn problem_headers(status: u16) -> Value {
     let more: &[&[&str]] = match status {
         401 => &[&["www-authenticate"]],
-        404 => &[FACTS, &[header::LEASE, header::STALENESS_MS]],
+        404 => &[METADATA_HEADERS, &[header::LEASE, header::STALENESS_MS]],
         405 => &[&["allow"]],
-        409 => &[FACTS, &["retry-after", header::IMPORT_LINES]],
-        412 => &[FACTS, VERSION, &[header::STALENESS_MS]],
+        409 => &[METADATA_HEADERS, &["retry-after", header::IMPORT_LINES]],
+        412 => &[METADATA_HEADERS, VERSION_HEADERS, &[header::STALENESS_MS]],
         415 => &[&["accept-encoding", header::IMPORT_LINES]],
         421 => &[&[header::LEADER, header::SHARD]],
-        422 => &[FACTS],
+        422 => &[METADATA_HEADERS],
         429 | 503 => &[&["retry-after", header::IMPORT_LINES]],
         _ => &[&[header::IMPORT_LINES]],
     };
-    references(&[&["cache-control", header::SERVER_TIMING][..], &more.concat()].concat())
+    header_refs(&[&["cache-control", header::SERVER_TIMING][..], &more.concat()].concat())
 }
 
-fn references(names: &[&str]) -> Value {
+fn header_refs(names: &[&str]) -> Value {
     let reference = |name: &&str| {
         debug_assert!(HEADERS.iter().any(|(known, ..)| known == name), "{name} is not described");
         ((*name).to_owned(), json!({ "$ref": format!("#/components/headers/{name}") }))
@@ -368,31 +328,24 @@ const ETAG: &str = r#"^(\*|"[0-9]{1,19}")$"#;
 /// Any ETags, as caches send them.
 const ETAGS: &str = r#"^(\*|((W/)?"[!#-~]*"( *, *(W/)?"[!#-~]*")*)?)$"#;
 
-/// Returns all parameters.
 fn all_parameters() -> Value {
     let mut all = Map::new();
-    for some in [
-        key_parameters(),
-        lease_parameters(),
-        range_parameters(),
-        event_parameters(),
-        membership_parameters(),
-    ] {
+    for some in [key_parameters(), lease_parameters(), range_parameters(), event_parameters(), membership_parameters()]
+    {
         let Value::Object(some) = some else { unreachable!("all are written as objects") };
         all.extend(some);
     }
     all.into()
 }
 
-/// Parameters of lists, exports and imports.
 fn range_parameters() -> Value {
     json!({
-        "prefix": text("prefix", "The key prefix. Excludes `prefix64`."),
-        "prefix64": query("prefix64", BASE64URL_OR_NONE, "The key prefix, in base64url."),
-        "start": text("start", "The first key to list. Excludes `start64` and `cursor`."),
-        "start64": query("start64", BASE64URL_OR_NONE, "The base64url of the first key to list."),
-        "cursor": query("cursor", BASE64URL, "The cursor from the previous page."),
-        "export_cursor": text("cursor", "The last cursor of an interrupted export."),
+        "prefix": text_query_param("prefix", "The key prefix. Excludes `prefix64`."),
+        "prefix64": pattern_query_param("prefix64", BASE64URL_OR_NONE, "The key prefix, in base64url."),
+        "start": text_query_param("start", "The first key to list. Excludes `start64` and `cursor`."),
+        "start64": pattern_query_param("start64", BASE64URL_OR_NONE, "The base64url of the first key to list."),
+        "cursor": pattern_query_param("cursor", BASE64URL, "The cursor from the previous page."),
+        "export_cursor": text_query_param("cursor", "The last cursor of an interrupted export."),
         "first_line": {
             "name": "first_line", "in": "query",
             "description": "The line number of the body's first line, to resume a file.",
@@ -418,7 +371,6 @@ fn range_parameters() -> Value {
     })
 }
 
-/// Parameters of event streams.
 fn event_parameters() -> Value {
     let channel = json!({ "type": "string", "maxLength": limits::CHANNEL_BYTES_MAX });
     json!({
@@ -434,20 +386,19 @@ fn event_parameters() -> Value {
             "name": "pattern", "in": "query", "description": "Channel patterns, as in `PSUBSCRIBE`.",
             "schema": { "type": "array", "items": channel },
         },
-        "after": query("after", POSITION, "The position of the last event received."),
-        "last_event_id": condition("last-event-id", POSITION, "The same as `after`, which it overrides."),
+        "after": pattern_query_param("after", POSITION, "The position of the last event received."),
+        "last_event_id": condition_header_param("last-event-id", POSITION, "The same as `after`, which it overrides."),
     })
 }
 
-/// Parameters of membership changes.
 fn membership_parameters() -> Value {
     json!({
         "node": {
             "name": "id", "in": "path", "required": true, "description": "A node ID.",
             "schema": { "type": "integer", "minimum": 1, "maximum": u32::MAX },
         },
-        "name": name("name", "The name of a user, role or namespace."),
-        "token_name": name("token", "The name of a token."),
+        "name": name_path_param("name", "The name of a user, role or namespace."),
+        "token_name": name_path_param("token", "The name of a token."),
         "operation": {
             "name": "id", "in": "path", "required": true, "description": "An operation ID.",
             "schema": { "type": "integer", "minimum": 0 },
@@ -473,7 +424,6 @@ fn membership_parameters() -> Value {
     })
 }
 
-/// Parameters of `on_miss=lease`.
 fn lease_parameters() -> Value {
     json!({
         "on_miss": {
@@ -482,14 +432,14 @@ fn lease_parameters() -> Value {
          while others wait.",
             "schema": { "type": "string", "enum": ["lease"] },
         },
-        "lease": query("lease", DURATION, "The lease duration, at most an hour. Requires `on_miss`."),
-        "stale_while_revalidate": query(
+        "lease": pattern_query_param("lease", DURATION, "The lease duration, at most an hour. Requires `on_miss`."),
+        "stale_while_revalidate": pattern_query_param(
             "stale_while_revalidate",
             DURATION,
             "The final part of the TTL, in which the value is served while one client refreshes \
              it. Requires `on_miss`.",
         ),
-        "stale_if_error": query(
+        "stale_if_error": pattern_query_param(
             "stale_if_error",
             DURATION,
             "The final part of the TTL, in which the value is served if no client refreshes it. \
@@ -520,9 +470,9 @@ fn key_parameters() -> Value {
             "name": "id", "in": "path", "required": true, "description": "A shard ID.",
             "schema": { "type": "integer", "minimum": 0, "maximum": limits::SHARDS_MAX },
         },
-        "ttl": query("ttl", DURATION, "The TTL, such as `60s`; at most a hundred years."),
-        "timeout": query("timeout", TIMEOUT, "The request timeout, up to `30s`."),
-        "max_staleness": query(
+        "ttl": pattern_query_param("ttl", DURATION, "The TTL, such as `60s`; at most a hundred years."),
+        "timeout": pattern_query_param("timeout", TIMEOUT, "The request timeout, up to `30s`."),
+        "max_staleness": pattern_query_param(
             "max_staleness",
             DURATION,
             "The maximum staleness. Requires `consistency=stale`.",
@@ -532,7 +482,7 @@ fn key_parameters() -> Value {
             "description": "The minimum shard revision. Requires `consistency=stale`.",
             "schema": { "type": "integer", "minimum": 0 },
         },
-        "wait": query(
+        "wait": pattern_query_param(
             "wait",
             TIMEOUT,
             "How long to wait for the key to exist, or to have a version not in `If-None-Match` \
@@ -556,29 +506,29 @@ fn key_parameters() -> Value {
             "description": "How the node handles keys led by other nodes.",
             "schema": { "type": "string", "enum": ["proxy", "local"], "default": "proxy" },
         },
-        "if_match": condition("if-match", ETAG, "The key must have this ETag, or with `*` must exist."),
-        "if_absent": condition("if-none-match", "^[*]$", "The key must not exist. Excludes `If-Match`."),
-        "if_match_any": condition("if-match", ETAGS, "The versions that the client accepts."),
-        "if_none_match": condition("if-none-match", ETAGS, "The versions that the client has."),
+        "if_match": condition_header_param("if-match", ETAG, "The key must have this ETag, or with `*` must exist."),
+        "if_absent": condition_header_param("if-none-match", "^[*]$", "The key must not exist. Excludes `If-Match`."),
+        "if_match_any": condition_header_param("if-match", ETAGS, "The versions that the client accepts."),
+        "if_none_match": condition_header_param("if-none-match", ETAGS, "The versions that the client has."),
     })
 }
 
-fn text(name: &str, what: &str) -> Value {
+fn text_query_param(name: &str, what: &str) -> Value {
     let schema = json!({ "type": "string", "maxLength": limits::KEY_BYTES_MAX });
     json!({ "name": name, "in": "query", "description": what, "schema": schema })
 }
 
-fn query(name: &str, pattern: &str, what: &str) -> Value {
+fn pattern_query_param(name: &str, pattern: &str, what: &str) -> Value {
     let schema = json!({ "type": "string", "pattern": pattern });
     json!({ "name": name, "in": "query", "description": what, "schema": schema })
 }
 
-fn condition(name: &str, pattern: &str, what: &str) -> Value {
+fn condition_header_param(name: &str, pattern: &str, what: &str) -> Value {
     let schema = json!({ "type": "string", "pattern": pattern });
     json!({ "name": name, "in": "header", "description": what, "schema": schema })
 }
 
-fn name(name: &str, what: &str) -> Value {
+fn name_path_param(name: &str, what: &str) -> Value {
     let schema = json!({ "type": "string", "pattern": "^[A-Za-z0-9][A-Za-z0-9._@-]{0,63}$" });
     json!({ "name": name, "in": "path", "required": true, "description": what, "schema": schema })
 }
@@ -590,19 +540,19 @@ mod tests {
     const COMMITTED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/openapi.json");
 
     #[test]
-    fn the_document_in_docs_is_this_one() {
-        let now = render();
+    fn checked_in_openapi_document_is_current() {
+        let now = render_document();
         if std::env::var_os("STEADFAST_TEST_WRITE").is_some() {
             std::fs::write(COMMITTED, &now).expect("the repository can be written");
         }
         let committed = std::fs::read_to_string(COMMITTED).unwrap_or_default();
-        let hint = "STEADFAST_TEST_WRITE=1 cargo test the_document_in_docs_is_this_one";
+        let hint = "STEADFAST_TEST_WRITE=1 cargo test checked_in_openapi_document_is_current";
         assert!(committed == now, "docs/openapi.json is old: {hint}");
     }
 
     #[test]
-    fn every_reference_leads_somewhere() {
-        let document: Value = serde_json::from_str(&render()).expect("JSON");
+    fn every_openapi_ref_resolves() {
+        let document: Value = serde_json::from_str(&render_document()).expect("JSON");
         let text = document.to_string();
         for rest in text.split("\"$ref\":\"#").skip(1) {
             let pointer = rest.split('"').next().unwrap_or_default();
@@ -612,14 +562,11 @@ mod tests {
 
     /// The tables of `docs/http.md` name each route as `` `METHOD /path` ``.
     #[test]
-    fn each_route_of_the_text_is_here_and_each_here_in_the_text() {
+    fn http_manual_and_route_table_list_the_same_routes() {
         let text = include_str!("../../docs/http.md");
-        let named = |method: &str, path: &str| {
-            ROUTES.iter().any(|route| route.path == path && route.method == method)
-        };
+        let named = |method: &str, path: &str| ROUTES.iter().any(|route| route.path == path && route.method == method);
         for row in text.lines().filter_map(|line| line.strip_prefix("| `")) {
-            let Some((method, path)) = row.split('`').next().and_then(|name| name.split_once(' '))
-            else {
+            let Some((method, path)) = row.split('`').next().and_then(|name| name.split_once(' ')) else {
                 continue;
             };
             if path.starts_with('/') {

@@ -8,78 +8,68 @@ use bytes::Bytes;
 use steadfast_cli::api::prefix::{DeletePrefixAnswer, DeletePrefixRequest, PATH};
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
-use steadfast_raft::service::call::{PrefixDeleted, PrefixError};
+use steadfast_raft::service::call::{DeletePrefixError, DeletePrefixResult};
 use tokio::time::Instant;
 
-use super::app::{App, Caller};
+use super::app::{HttpApp, HttpCaller};
 use super::kv::ops;
-use super::problem::{ErrorCode, RequestKind, request_error};
-use super::query::{Name, Query};
-use super::response::{Handled, json, outcome};
+use super::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use super::query::{QueryParam, QueryParams};
+use super::response::{HttpHandlerResult, json_response, write_outcome_label};
 use super::{auth, body, list};
-use crate::access::Login;
+use crate::access::ClientLogin;
 
 /// Maximum body size, with room for JSON escapes.
 const BODY_BYTES_MAX: usize = 8 * limits::KEY_BYTES_MAX;
 
 const EXAMPLE: &str = "send {\"prefix\": \"cart/\"} as application/json";
 
-/// Deletes keys by prefix.
-pub(super) async fn delete(app: &App, caller: &Caller, request: Request) -> Handled {
+pub(super) async fn handle_delete_prefix(app: &HttpApp, caller: &HttpCaller, request: Request) -> HttpHandlerResult {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;
-    body::check_json(&head.headers, EXAMPLE)?;
+    body::require_json_type(&head.headers, EXAMPLE)?;
     list::require_forwarding(&head.headers)?;
-    let query = Query::parse(&head.uri, &[Name::Timeout])?;
+    let query = QueryParams::parse(&head.uri, &[QueryParam::Timeout])?;
     let deadline = started + query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
     body::check_length(&head.headers, BODY_BYTES_MAX)?;
-    let prefix = parse(&body::read(body, BODY_BYTES_MAX, deadline).await?)?;
+    let prefix = parse_prefix_body(&body::read_body(body, BODY_BYTES_MAX, deadline).await?)?;
     // Checked first, so that a denial is logged only as one: those lines are rate-limited.
-    app.node
-        .permit_delete_prefix(&prefix)
-        .map_err(|denied| ErrorCode::Forbidden.with_detail(denied.to_string()))?;
+    app.node.authorize_delete_prefix(&prefix).map_err(|denied| ErrorCode::Forbidden.with_detail(denied.to_string()))?;
 
-    let default = || Login::of_default(&app.node, caller.client.address).into();
+    let default = || ClientLogin::as_default_user(&app.node, caller.client.address).into();
     let login = app.login.clone().unwrap_or_else(default);
     // The prefix is not logged: it may be a whole key.
-    let mut change = app.gate.audit.change(&login.actor, format!("POST {PATH}"));
+    let mut change = app.authenticator.audit.begin_change(&login.actor, format!("POST {PATH}"));
     match app.node.delete_prefix(&prefix, deadline).await {
-        Ok(PrefixDeleted { deleted, complete }) => {
+        Ok(DeletePrefixResult { deleted, complete }) => {
             change.outcome = "applied";
             change.detail = Some(format!("deleted {deleted} keys"));
-            Ok(json(StatusCode::OK, &DeletePrefixAnswer { deleted, complete }))
+            Ok(json_response(StatusCode::OK, &DeletePrefixAnswer { deleted, complete }))
         }
         Err(error) => {
-            let problem = failure(app, &error);
-            change.outcome = outcome(problem.status);
+            let problem = prefix_error_to_problem(app, &error);
+            change.outcome = write_outcome_label(problem.status);
             Err(problem)
         }
     }
 }
 
-/// Reads the prefix from a body.
-fn parse(bytes: &[u8]) -> Result<Bytes, Box<Problem>> {
-    let DeletePrefixRequest { prefix, prefix64 } = body::parse_json(bytes, EXAMPLE)?;
+fn parse_prefix_body(bytes: &[u8]) -> Result<Bytes, Box<Problem>> {
+    let DeletePrefixRequest { prefix, prefix64 } = body::parse_json_object(bytes, EXAMPLE)?;
     let refuse = |detail: String| ErrorCode::BadKey.with_title("Invalid prefix", detail, EXAMPLE);
-    let prefix = ops::bytes(prefix, prefix64, "prefix").map_err(refuse)?;
+    let prefix = ops::parse_text_or_base64(prefix, prefix64, "prefix").map_err(refuse)?;
     match prefix.len() {
         0 => Err(refuse("it is empty; to delete all keys, use FLUSHALL on the Redis port".into())),
         1..=limits::KEY_BYTES_MAX => Ok(prefix),
-        bytes => Err(refuse(format!(
-            "it has {bytes} bytes; keys have at most {}",
-            limits::KEY_BYTES_MAX
-        ))),
+        bytes => Err(refuse(format!("it has {bytes} bytes; keys have at most {}", limits::KEY_BYTES_MAX))),
     }
 }
 
-/// Explains a failed deletion.
-fn failure(app: &App, error: &PrefixError) -> Box<Problem> {
+fn prefix_error_to_problem(app: &HttpApp, error: &DeletePrefixError) -> Box<Problem> {
     match error {
-        PrefixError::NotApplied(error) => {
-            request_error(error, RequestKind::Write, &app.node.status())
-        }
-        PrefixError::Interrupted(error) => {
+        DeletePrefixError::NotApplied(error) => request_error_to_problem(error, ReadOrWrite::Write, &app.node.status()),
+        DeletePrefixError::Interrupted(error) => {
             let title = "Some keys may have been deleted";
             let hint = "the same request deletes the rest, including keys written since";
             ErrorCode::OutcomeUnknown.with_title(title, error.to_string(), hint)
@@ -92,30 +82,30 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::http::fixture::{Connection, with_connection};
+    use crate::http::fixture::{HttpTestConnection, with_connection};
     use crate::http::router::respond;
 
     /// More keys than two steps of 0.2 delete.
     const MANY: usize = 2 * limits::DELETED_PER_ENTRY_MAX + 1;
 
-    async fn post(connection: &Connection, user: &str, query: &str, body: &str) -> Value {
-        let answer = connection.ask(user, &format!("POST {PATH}{query}"), body).await;
-        serde_json::from_str(&answer).unwrap()
+    async fn post_delete_prefix(connection: &HttpTestConnection, user: &str, query: &str, body: &str) -> Value {
+        let response = connection.request_text(user, &format!("POST {PATH}{query}"), body).await;
+        serde_json::from_str(&response).unwrap()
     }
 
     /// Stores `MANY` keys of one slot under `app:a/`, and these others.
-    async fn fill(connection: &Connection, others: &[&str]) {
+    async fn fill_keys(connection: &HttpTestConnection, others: &[&str]) {
         let pairs = (0..MANY).flat_map(|n| [format!("app:a/{{x}}{n}"), "v".to_owned()]);
         let mset: Value = std::iter::once("MSET".to_owned()).chain(pairs).collect();
-        let stored = connection.ask("admin", "POST /v1/command", &mset.to_string()).await;
+        let stored = connection.request_text("admin", "POST /v1/command", &mset.to_string()).await;
         assert!(stored.contains("OK"), "{stored}");
         for key in others {
-            connection.ask("admin", &format!("PUT /v1/kv/{key}"), "v").await;
+            connection.request_text("admin", &format!("PUT /v1/kv/{key}"), "v").await;
         }
     }
 
-    async fn keys(connection: &Connection) -> Vec<Value> {
-        let page = connection.ask("admin", "GET /v1/kv", "").await;
+    async fn stored_keys(connection: &HttpTestConnection) -> Vec<Value> {
+        let page = connection.request_text("admin", "GET /v1/kv", "").await;
         let page: Value = serde_json::from_str(&page).unwrap();
         page["items"].as_array().unwrap().iter().map(|item| item["key"].clone()).collect()
     }
@@ -125,30 +115,30 @@ mod tests {
         with_connection(3, async |connection| {
             let inside = ["app:a/1", "app:a/2", "app:a/3", "app:a/4", "app:a/%FF"];
             let outside = ["app:a", "app:a.", "app:a0", "other:app:a/1"];
-            fill(connection, &[&inside[..], &outside].concat()).await;
-            let binary = post(connection, "writer", "", r#"{"prefix64": "YXBwOmEv_w"}"#).await;
+            fill_keys(connection, &[&inside[..], &outside].concat()).await;
+            let binary = post_delete_prefix(connection, "writer", "", r#"{"prefix64": "YXBwOmEv_w"}"#).await;
             assert_eq!(binary, json!({ "deleted": 1, "complete": true }));
             for deleted in [MANY + 4, 0] {
-                let answer = post(connection, "writer", "", r#"{"prefix": "app:a/"}"#).await;
-                assert_eq!(answer, json!({ "deleted": deleted, "complete": true }));
+                let response = post_delete_prefix(connection, "writer", "", r#"{"prefix": "app:a/"}"#).await;
+                assert_eq!(response, json!({ "deleted": deleted, "complete": true }));
             }
-            assert_eq!(keys(connection).await, outside);
+            assert_eq!(stored_keys(connection).await, outside);
         });
     }
 
     #[test]
     fn delete_prefix_completes_when_time_is_short() {
         with_connection(1, async |connection| {
-            fill(connection, &[]).await;
-            let answer = post(connection, "writer", "?timeout=400ms", r#"{"prefix": "app:"}"#);
-            assert_eq!(answer.await, json!({ "deleted": MANY, "complete": true }));
+            fill_keys(connection, &[]).await;
+            let response = post_delete_prefix(connection, "writer", "?timeout=400ms", r#"{"prefix": "app:"}"#);
+            assert_eq!(response.await, json!({ "deleted": MANY, "complete": true }));
         });
     }
 
     #[test]
-    fn delete_prefix_refuses_bad_and_foreign_prefixes() {
+    fn delete_prefix_refuses_invalid_and_forbidden_prefixes() {
         with_connection(1, async |connection| {
-            fill(connection, &["apple"]).await;
+            fill_keys(connection, &["apple"]).await;
             let long = json!({ "prefix": "a".repeat(limits::KEY_BYTES_MAX + 1) }).to_string();
             for (user, body, code, detail) in [
                 ("admin", r#"{"prefix": ""}"#, "bad-key", "FLUSHALL"),
@@ -161,7 +151,7 @@ mod tests {
                 ("reader", r#"{"prefix": "app:"}"#, "forbidden", "keys"),
                 ("other", r#"{"prefix": "app:"}"#, "forbidden", "keys"),
             ] {
-                let problem = post(connection, user, "", body).await;
+                let problem = post_delete_prefix(connection, user, "", body).await;
                 assert_eq!([&problem["code"], &problem["outcome"]], [code, "not_applied"]);
                 assert!(problem["detail"].as_str().unwrap().contains(detail), "{problem}");
             }
@@ -172,7 +162,7 @@ mod tests {
             let local = local.body(r#"{"prefix": "app:"}"#.into()).unwrap();
             let refused = Box::pin(respond(&connection.app, &connection.caller, local)).await;
             assert_eq!(refused.status(), 400);
-            assert_eq!(keys(connection).await.len(), MANY + 1);
+            assert_eq!(stored_keys(connection).await.len(), MANY + 1);
         });
     }
 }

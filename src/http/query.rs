@@ -12,13 +12,11 @@ use steadfast_codec::limits;
 
 use super::problem::ErrorCode;
 
-/// A parameter that some route knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Name {
+pub(super) enum QueryParam {
     After,
     By,
     Channel,
-    /// A list of channels to subscribe to.
     Channels,
     Consistency,
     Cursor,
@@ -31,7 +29,6 @@ pub(super) enum Name {
     MaxStaleness,
     MinRevision,
     OnMiss,
-    /// A list of patterns of channels.
     Patterns,
     Plan,
     Prefix,
@@ -47,11 +44,10 @@ pub(super) enum Name {
     Wait,
 }
 
-/// The parameters of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Query<'a>(Vec<(Name, Cow<'a, str>)>);
+pub(super) struct QueryParams<'a>(Vec<(QueryParam, Cow<'a, str>)>);
 
-impl Name {
+impl QueryParam {
     pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::After => "after",
@@ -85,61 +81,59 @@ impl Name {
     }
 }
 
-impl<'a> Query<'a> {
+impl<'a> QueryParams<'a> {
     /// Reads the query of `uri`, for a route that knows these parameters.
-    pub(super) fn parse(uri: &'a Uri, known: &[Name]) -> Result<Self, Box<Problem>> {
-        let mut found: Vec<(Name, Cow<'a, str>)> = Vec::new();
+    pub(super) fn parse(uri: &'a Uri, known: &[QueryParam]) -> Result<Self, Box<Problem>> {
+        let mut found: Vec<(QueryParam, Cow<'a, str>)> = Vec::new();
         for pair in uri.query().unwrap_or("").split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let name = known_name(name, known)?;
-            let is_list = matches!(name, Name::Channels | Name::Patterns);
+            let name = lookup_param(name, known)?;
+            let is_list = matches!(name, QueryParam::Channels | QueryParam::Patterns);
             if !is_list && found.iter().any(|(other, _)| *other == name) {
                 let detail = format!("the parameter {} is given twice", name.as_str());
                 let hint = "send it once";
                 return Err(ErrorCode::RepeatedParameter.with_hint(detail, hint));
             }
-            found.push((name, text(value)?));
+            found.push((name, form_decode(value)?));
         }
         Ok(Self(found))
     }
 
-    /// Returns the value of a parameter.
-    pub(super) fn get(&self, name: Name) -> Option<&str> {
-        self.all(name).next()
+    pub(super) fn get(&self, name: QueryParam) -> Option<&str> {
+        self.get_all(name).next()
     }
 
     /// Returns the values of a parameter that is a list.
-    pub(super) fn all(&self, name: Name) -> impl Iterator<Item = &str> {
+    pub(super) fn get_all(&self, name: QueryParam) -> impl Iterator<Item = &str> {
         self.0.iter().filter(move |(other, _)| *other == name).map(|(_, value)| &**value)
     }
 
     /// Reads bytes that are given as text or as base64url.
-    pub(super) fn bytes(&self, text: Name, base64: Name) -> Result<Option<Bytes>, Box<Problem>> {
+    pub(super) fn parse_bytes_param(
+        &self,
+        text: QueryParam,
+        base64: QueryParam,
+    ) -> Result<Option<Bytes>, Box<Problem>> {
         let bytes = match (self.get(text), self.get(base64)) {
             (None, None) => return Ok(None),
-            (Some(_), Some(_)) => return Err(contradictory("a string and its base64url form")),
+            (Some(_), Some(_)) => return Err(conflicting_params_error("a string and its base64url form")),
             (Some(text), None) => Bytes::copy_from_slice(text.as_bytes()),
             (None, Some(text)) => {
                 let bytes = from_key64(text.as_bytes()).map(Bytes::from);
                 bytes.ok_or_else(|| {
-                    ErrorCode::BadParameter
-                        .with_hint(format!("{text:?} is not base64url"), "prefix=cart/")
+                    ErrorCode::BadParameter.with_hint(format!("{text:?} is not base64url"), "prefix=cart/")
                 })?
             }
         };
         if limits::KEY_BYTES_MAX < bytes.len() {
-            let detail = format!(
-                "it has {} bytes; keys have at most {}",
-                bytes.len(),
-                limits::KEY_BYTES_MAX
-            );
+            let detail = format!("it has {} bytes; keys have at most {}", bytes.len(), limits::KEY_BYTES_MAX);
             return Err(ErrorCode::BadParameter.with_hint(detail, "prefix=cart/"));
         }
         Ok(Some(bytes))
     }
 
-    /// Reads a parameter that is true, or false as without it.
-    pub(super) fn flag(&self, name: Name) -> Result<bool, Box<Problem>> {
+    /// Parses a boolean parameter; false if absent.
+    pub(super) fn parse_bool_param(&self, name: QueryParam) -> Result<bool, Box<Problem>> {
         match self.get(name) {
             None | Some("false") => Ok(false),
             Some("true") => Ok(true),
@@ -151,9 +145,8 @@ impl<'a> Query<'a> {
         }
     }
 
-    /// Returns how long the request may take.
     pub(super) fn timeout(&self, default: Duration) -> Result<Duration, Box<Problem>> {
-        let Some(text) = self.get(Name::Timeout) else { return Ok(default) };
+        let Some(text) = self.get(QueryParam::Timeout) else { return Ok(default) };
         let refuse = |detail: String| ErrorCode::BadTimeout.with_detail(detail);
         let timeout = duration::parse_ms(text).map_err(|error| refuse(error.to_string()))?;
         let timeout = Duration::from_millis(timeout);
@@ -165,20 +158,19 @@ impl<'a> Query<'a> {
     }
 }
 
-pub(super) fn contradictory(what: &str) -> Box<Problem> {
+pub(super) fn conflicting_params_error(what: &str) -> Box<Problem> {
     let detail = format!("{what} contradict each other");
     ErrorCode::RepeatedParameter.with_hint(detail, "send one of them")
 }
 
 /// Whether a parameter is there, as clients commonly write its name.
-pub(super) fn has(uri: &Uri, name: &str) -> bool {
+pub(super) fn has_param(uri: &Uri, name: &str) -> bool {
     let is_it = |pair: &str| pair.strip_prefix(name).is_some_and(|rest| rest.starts_with('='));
     uri.query().is_some_and(|query| query.split('&').any(is_it))
 }
 
-/// Returns the parameter called `raw`, if the route knows it.
-fn known_name(raw: &str, known: &[Name]) -> Result<Name, Box<Problem>> {
-    let name = text(raw)?;
+fn lookup_param(raw: &str, known: &[QueryParam]) -> Result<QueryParam, Box<Problem>> {
+    let name = form_decode(raw)?;
     known.iter().copied().find(|known| known.as_str() == name).ok_or_else(|| {
         let known: Vec<_> = known.iter().map(|name| name.as_str()).collect();
         let hint = match known.as_slice() {
@@ -191,13 +183,13 @@ fn known_name(raw: &str, known: &[Name]) -> Result<Name, Box<Problem>> {
 }
 
 /// Reads a name or a value as forms write it: a space is `+` or `%20`, a plus is `%2B`.
-fn text(raw: &str) -> Result<Cow<'_, str>, Box<Problem>> {
+fn form_decode(raw: &str) -> Result<Cow<'_, str>, Box<Problem>> {
     let bytes = if raw.contains('+') {
         percent_decode(&raw.replace('+', " ")).map(|bytes| Cow::Owned(bytes.into_owned()))
     } else {
         percent_decode(raw)
     };
-    let text = match bytes.ok_or_else(|| bad_escape(raw))? {
+    let text = match bytes.ok_or_else(|| bad_escape_error(raw))? {
         Cow::Borrowed(bytes) => str::from_utf8(bytes).ok().map(Cow::Borrowed),
         Cow::Owned(bytes) => String::from_utf8(bytes).ok().map(Cow::Owned),
     };
@@ -207,8 +199,7 @@ fn text(raw: &str) -> Result<Cow<'_, str>, Box<Problem>> {
     })
 }
 
-/// Reports that a `%` is not followed by two hexadecimal digits.
-pub(super) fn bad_escape(raw: &str) -> Box<Problem> {
+pub(super) fn bad_escape_error(raw: &str) -> Box<Problem> {
     let detail = format!("{raw:?} has a % that is not followed by two hexadecimal digits");
     ErrorCode::BadPercentEncoding.with_detail(detail)
 }
@@ -217,39 +208,39 @@ pub(super) fn bad_escape(raw: &str) -> Box<Problem> {
 mod tests {
     use super::*;
 
-    fn parse<'a>(uri: &'a Uri, known: &[Name]) -> Result<Query<'a>, String> {
-        Query::parse(uri, known).map_err(|problem| problem.code)
+    fn parse_query<'a>(uri: &'a Uri, known: &[QueryParam]) -> Result<QueryParams<'a>, String> {
+        QueryParams::parse(uri, known).map_err(|problem| problem.code)
     }
 
     #[test]
     fn values_are_decoded_and_found_by_name() {
         let uri: Uri = "/x?&ttl=%36%30s&&timeout=1s&".parse().expect("a target");
-        let query = parse(&uri, &[Name::Ttl, Name::Timeout]).expect("both are known");
-        assert_eq!(query.get(Name::Ttl), Some("60s"));
-        assert_eq!(query.get(Name::Timeout), Some("1s"));
-        assert_eq!(query.get(Name::Key64), None);
+        let query = parse_query(&uri, &[QueryParam::Ttl, QueryParam::Timeout]).expect("both are known");
+        assert_eq!(query.get(QueryParam::Ttl), Some("60s"));
+        assert_eq!(query.get(QueryParam::Timeout), Some("1s"));
+        assert_eq!(query.get(QueryParam::Key64), None);
     }
 
     #[test]
     fn a_plus_is_a_space_and_an_escaped_one_a_plus() {
         let uri: Uri = "/x?prefix=two+w%2Bo%20r%2520".parse().expect("a target");
-        let query = parse(&uri, &[Name::Prefix]).expect("known");
-        assert_eq!(query.get(Name::Prefix), Some("two w+o r%20"));
+        let query = parse_query(&uri, &[QueryParam::Prefix]).expect("known");
+        assert_eq!(query.get(QueryParam::Prefix), Some("two w+o r%20"));
         let uri: Uri = "/x?prefix=%+1".parse().expect("a target");
-        assert_eq!(parse(&uri, &[Name::Prefix]), Err("bad-percent-encoding".to_owned()));
+        assert_eq!(parse_query(&uri, &[QueryParam::Prefix]), Err("bad-percent-encoding".to_owned()));
     }
 
     #[test]
     fn route_without_parameters_rejects_any() {
         let uri: Uri = "/livez?verbose".parse().expect("a target");
-        let problem = Query::parse(&uri, &[]).expect_err("nothing is known");
+        let problem = QueryParams::parse(&uri, &[]).expect_err("nothing is known");
         assert_eq!(problem.hint.as_deref(), Some("this request takes no parameters"));
-        assert_eq!(parse(&Uri::from_static("/livez"), &[]), Ok(Query::default()));
+        assert_eq!(parse_query(&Uri::from_static("/livez"), &[]), Ok(QueryParams::default()));
     }
 
     #[test]
     fn a_parameter_without_value_has_an_empty_one() {
         let uri: Uri = "/x?ttl".parse().expect("a target");
-        assert_eq!(parse(&uri, &[Name::Ttl]).expect("known").get(Name::Ttl), Some(""));
+        assert_eq!(parse_query(&uri, &[QueryParam::Ttl]).expect("known").get(QueryParam::Ttl), Some(""));
     }
 }

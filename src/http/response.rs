@@ -7,9 +7,9 @@ use serde::Serialize;
 use steadfast_cli::api::problem::Problem;
 
 /// A handler's result. The router renders the problem.
-pub(super) type Handled = Result<Response, Box<Problem>>;
+pub(super) type HttpHandlerResult = Result<Response, Box<Problem>>;
 
-pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Response {
+pub(super) fn json_response(status: StatusCode, value: &impl Serialize) -> Response {
     let mut body = serde_json::to_vec(value).expect("the wire types have only strings and numbers");
     // The buffer may wait for a slow reader, so release its spare capacity.
     body.shrink_to_fit();
@@ -17,13 +17,12 @@ pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Response {
     (status, headers, Body::from(body)).into_response()
 }
 
-/// Returns whether a request of this method may change something.
-pub(super) fn mutates(method: &Method) -> bool {
+pub(super) fn is_mutating(method: &Method) -> bool {
     !matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
 }
 
 /// Returns the outcome that a status implies for a write.
-pub(super) fn outcome(status: u16) -> &'static str {
+pub(super) fn write_outcome_label(status: u16) -> &'static str {
     match status {
         200..300 => "applied",
         500 | 504 => "unknown",

@@ -4,19 +4,19 @@ use axum::extract::Request;
 use axum::http::Method;
 use futures_util::future::BoxFuture;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
-use steadfast_state::permissions::Need;
+use steadfast_state::permissions::RequiredAccess;
 
-use super::app::{App, Caller};
-use super::query::Query;
-use super::response::Handled;
+use super::app::{HttpApp, HttpCaller};
+use super::query::QueryParams;
+use super::response::HttpHandlerResult;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Handler {
+pub(super) enum RouteHandler {
     /// Returns node-local state. It takes no parameters.
-    View(fn(&App) -> Handled),
+    View(fn(&HttpApp) -> HttpHandlerResult),
     /// Reads the request's head, and never waits.
-    Immediate(fn(&App, &Caller, &Request) -> Handled),
-    Call(for<'a> fn(&'a App, &'a Caller, Request) -> BoxFuture<'a, Handled>),
+    Immediate(fn(&HttpApp, &HttpCaller, &Request) -> HttpHandlerResult),
+    Call(for<'a> fn(&'a HttpApp, &'a HttpCaller, Request) -> BoxFuture<'a, HttpHandlerResult>),
 }
 
 /// The body of a request or a response.
@@ -34,59 +34,57 @@ pub(super) enum BodyKind {
 /// A response that is no problem: its status, its description and its body.
 pub(super) type ResponseSpec = (u16, &'static str, BodyKind);
 
-/// One method of one path.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Route {
+pub(super) struct HttpRoute {
     pub(super) method: &'static str,
     /// `{key}` is all that is left of a path, any other parameter one segment.
     pub(super) path: &'static str,
     pub(super) name: &'static str,
-    handler: Handler,
-    /// Its metric label.
+    handler: RouteHandler,
     pub(super) label: &'static str,
     /// The required permission. A route that may read or write has the higher one here.
-    pub(super) need: Need,
+    pub(super) access: RequiredAccess,
     pub(super) summary: &'static str,
     pub(super) parameters: &'static [&'static str],
     pub(super) body: BodyKind,
-    pub(super) answers: &'static [ResponseSpec],
+    pub(super) responses: &'static [ResponseSpec],
     /// Statuses of problems that a client should expect beside those that any request can meet.
-    pub(super) problems: &'static [u16],
+    pub(super) error_statuses: &'static [u16],
 }
 
-pub(super) const fn json<T: JsonSchema>() -> BodyKind {
+pub(super) const fn json_body<T: JsonSchema>() -> BodyKind {
     BodyKind::Json(SchemaGenerator::subschema_for::<T>)
 }
 
-pub(super) const fn events<T: JsonSchema>() -> BodyKind {
+pub(super) const fn event_stream_body<T: JsonSchema>() -> BodyKind {
     BodyKind::Events(SchemaGenerator::subschema_for::<T>)
 }
 
 /// Begins a row. Unless it says otherwise, a route is about the cluster and for administrators.
-pub(super) const fn route(
+pub(super) const fn declare_route(
     method: &'static str,
     path: &'static str,
     name: &'static str,
-    handler: Handler,
-) -> Route {
-    Route {
+    handler: RouteHandler,
+) -> HttpRoute {
+    HttpRoute {
         method,
         path,
         name,
         handler,
         label: "cluster",
-        need: Need::Admin,
+        access: RequiredAccess::Admin,
         summary: "",
         parameters: &[],
         body: BodyKind::None,
-        answers: &[],
-        problems: &[],
+        responses: &[],
+        error_statuses: &[],
     }
 }
 
-impl Route {
-    pub(super) const fn access(self, label: &'static str, need: Need) -> Self {
-        Self { label, need, ..self }
+impl HttpRoute {
+    pub(super) const fn access(self, label: &'static str, need: RequiredAccess) -> Self {
+        Self { label, access: need, ..self }
     }
 
     pub(super) const fn summary(self, summary: &'static str) -> Self {
@@ -101,39 +99,37 @@ impl Route {
         Self { body, ..self }
     }
 
-    pub(super) const fn answers(self, answers: &'static [ResponseSpec]) -> Self {
-        Self { answers, ..self }
+    pub(super) const fn responses(self, responses: &'static [ResponseSpec]) -> Self {
+        Self { responses, ..self }
     }
 
-    pub(super) const fn problems(self, problems: &'static [u16]) -> Self {
-        Self { problems, ..self }
+    pub(super) const fn error_statuses(self, error_statuses: &'static [u16]) -> Self {
+        Self { error_statuses, ..self }
     }
 
     /// Whether it needs no login: supervisors probe these routes, which reveal nothing else.
-    pub(super) fn is_open(&self) -> bool {
-        self.need == Need::Nothing
+    pub(super) fn is_public(&self) -> bool {
+        self.access == RequiredAccess::Nothing
     }
 
     /// Whether the route accepts this method. GET implies HEAD, and load balancers probe with
     /// OPTIONS.
-    pub(super) fn takes(&self, method: &Method) -> bool {
+    pub(super) fn accepts_method(&self, method: &Method) -> bool {
         self.method == method.as_str()
-            || self.method == "GET"
-                && (*method == Method::HEAD || self.is_open() && *method == Method::OPTIONS)
+            || self.method == "GET" && (*method == Method::HEAD || self.is_public() && *method == Method::OPTIONS)
     }
 
-    /// Answers a request.
-    pub(super) async fn answer(&self, app: &App, caller: &Caller, request: Request) -> Handled {
+    pub(super) async fn call_handler(&self, app: &HttpApp, caller: &HttpCaller, request: Request) -> HttpHandlerResult {
         match self.handler {
-            Handler::View(show) => {
+            RouteHandler::View(show) => {
                 // Load balancers add arbitrary parameters to probes.
-                if !self.is_open() {
-                    Query::parse(request.uri(), &[])?;
+                if !self.is_public() {
+                    QueryParams::parse(request.uri(), &[])?;
                 }
                 show(app)
             }
-            Handler::Immediate(handle) => handle(app, caller, &request),
-            Handler::Call(call) => call(app, caller, request).await,
+            RouteHandler::Immediate(handle) => handle(app, caller, &request),
+            RouteHandler::Call(call) => call(app, caller, request).await,
         }
     }
 }

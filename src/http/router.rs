@@ -18,44 +18,38 @@ use axum::response::Response;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use steadfast_cli::api::header;
-use steadfast_raft::node::api::Stages;
-use steadfast_state::permissions::Need;
+use steadfast_raft::node::api::WriteTimings;
+use steadfast_state::permissions::RequiredAccess;
 use tokio::time::Instant;
 use tower::{ServiceExt, service_fn};
 use tracing::Instrument;
 
-use super::app::{App, Caller};
-use super::events::Reconnect;
+use super::app::{HttpApp, HttpCaller};
+use super::events::SseReconnect;
 use super::problem::{self, ErrorCode};
-use super::response::{Handled, mutates, outcome};
-use super::route::Route;
+use super::response::{HttpHandlerResult, is_mutating, write_outcome_label};
+use super::route::HttpRoute;
 use super::routes::{GET_KEY, ROUTES};
-use super::upload::Upload;
+use super::upload::BodyReservation;
 use super::{auth, head, query};
-use crate::access::Login;
+use crate::access::ClientLogin;
 
-/// The metric labels of key routes.
-const ABOUT_KEYS: [&str; 9] =
-    ["kv", "wait", "list", "incr", "txn", "mget", "batch", "command", "delete_prefix"];
+const KEY_ROUTE_LABELS: [&str; 9] = ["kv", "wait", "list", "incr", "txn", "mget", "batch", "command", "delete_prefix"];
 /// Probe and operator routes, which may use the reserved connections.
-const FOR_OPERATORS: [&str; 2] = ["node", "cluster"];
+const OPERATOR_ROUTE_LABELS: [&str; 2] = ["node", "cluster"];
 const SERVER_TIMING: HeaderName = HeaderName::from_static(header::SERVER_TIMING);
 
 static ROUTER: LazyLock<Router> = LazyLock::new(build_router);
 
 /// The routes that share a path of the table, one for each method. `None`: an unknown path.
 #[derive(Clone, Copy, Debug)]
-struct Resource(Option<&'static str>);
+struct PathRoutes(Option<&'static str>);
 
 /// Answers one request, whatever happens.
-pub(super) async fn respond(
-    app: &Arc<App>,
-    caller: &Arc<Caller>,
-    mut request: Request,
-) -> Response {
+pub(super) async fn respond(app: &Arc<HttpApp>, caller: &Arc<HttpCaller>, mut request: Request) -> Response {
     // The hot path skips the router, which would copy the key and box the future.
     if request.uri().path().starts_with("/v1/kv/") {
-        return respond_at(Resource(Some(GET_KEY.path)), app, caller, request).await;
+        return dispatch_and_measure(PathRoutes(Some(GET_KEY.path)), app, caller, request).await;
     }
     request.extensions_mut().insert((Arc::clone(app), Arc::clone(caller)));
     let Ok(response) = ROUTER.clone().oneshot(request).await;
@@ -63,74 +57,72 @@ pub(super) async fn respond(
 }
 
 fn build_router() -> Router {
-    let service = |resource: Resource| {
+    let service = |resource: PathRoutes| {
         service_fn(move |mut request: Request| async move {
-            let (app, caller): (Arc<App>, Arc<Caller>) =
+            let (app, caller): (Arc<HttpApp>, Arc<HttpCaller>) =
                 request.extensions_mut().remove().expect("`respond` has inserted them");
-            let resource = resource.unless_parameter_is_empty(request.uri().path());
-            Ok::<_, Infallible>(respond_at(resource, &app, &caller, request).await)
+            let resource = resource.reject_empty_parameter(request.uri().path());
+            Ok::<_, Infallible>(dispatch_and_measure(resource, &app, &caller, request).await)
         })
     };
-    let mut router = Router::new().fallback_service(service(Resource(None)));
+    let mut router = Router::new().fallback_service(service(PathRoutes(None)));
     for path in ROUTES.iter().map(|route| route.path).collect::<BTreeSet<_>>() {
-        let service = service(Resource(Some(path)));
+        let service = service(PathRoutes(Some(path)));
         router = match path.strip_suffix("{key}") {
             // A key may contain slashes, and its handler explains that it must not be empty.
-            Some(prefix) => router
-                .route_service(prefix, service)
-                .route_service(&format!("{prefix}{{*key}}"), service),
+            Some(prefix) => router.route_service(prefix, service).route_service(&format!("{prefix}{{*key}}"), service),
             None => router.route_service(path, service),
         };
     }
     router
 }
 
-impl Resource {
+impl PathRoutes {
     /// axum matches an empty parameter in the middle of a path.
-    fn unless_parameter_is_empty(self, path: &str) -> Self {
+    fn reject_empty_parameter(self, path: &str) -> Self {
         Self(self.0.filter(|pattern| pattern.ends_with("{key}") || !path.contains("//")))
     }
 
-    fn routes(self) -> impl Iterator<Item = &'static Route> {
+    fn routes(self) -> impl Iterator<Item = &'static HttpRoute> {
         ROUTES.iter().filter(move |route| Some(route.path) == self.0)
     }
 
-    fn find(self, method: &Method, uri: &Uri) -> Option<&'static Route> {
-        let route = self.routes().find(|route| route.takes(method))?;
+    fn find_route(self, method: &Method, uri: &Uri) -> Option<&'static HttpRoute> {
+        let route = self.routes().find(|route| route.accepts_method(method))?;
         // A key that cannot be in a path is read at the list route.
-        Some(if route.name == "list" && query::has(uri, "key64") { &GET_KEY } else { route })
+        Some(if route.name == "list" && query::has_param(uri, "key64") { &GET_KEY } else { route })
     }
 
     /// Returns the metric label. Long polls get their own, so they do not distort read latency.
-    fn label(self, route: Option<&Route>, uri: &Uri) -> &'static str {
+    fn metric_label(self, route: Option<&HttpRoute>, uri: &Uri) -> &'static str {
         match route.or_else(|| self.routes().next()).map_or("none", |route| route.label) {
-            "kv" if query::has(uri, "wait") || query::has(uri, "on_miss") => "wait",
+            "kv" if query::has_param(uri, "wait") || query::has_param(uri, "on_miss") => "wait",
             label => label,
         }
     }
 
     /// Answers a request that has no route, with alternatives.
-    fn refuse(self, method: &Method, uri: &Uri) -> Response {
+    fn no_route_response(self, method: &Method, uri: &Uri) -> Response {
         let path = uri.path();
         if self.0.is_none() {
             let detail = format!("there is nothing at {path}");
-            return problem::response(&ErrorCode::NoSuchRoute.with_detail(detail));
+            return problem::problem_response(&ErrorCode::NoSuchRoute.with_detail(detail));
         }
-        let describe = |route: &Route| {
+        let describe = |route: &HttpRoute| {
             let (first, rest) = route.summary.split_at(1);
             let what = rest.strip_suffix('.').unwrap_or(rest);
             format!("{} {}{what}", route.method, first.to_lowercase())
         };
         let detail = format!("{method} is not allowed on {path}");
         let hint = self.routes().map(describe).collect::<Vec<_>>().join("; ");
-        self.with_allow(problem::response(&ErrorCode::MethodNotAllowed.with_hint(detail, hint)))
+        self.add_allow_header(problem::problem_response(&ErrorCode::MethodNotAllowed.with_hint(detail, hint)))
     }
 
     /// Adds the `Allow` header.
-    fn with_allow(self, mut response: Response) -> Response {
+    fn add_allow_header(self, mut response: Response) -> Response {
         const METHODS: [Method; 6] =
             [Method::GET, Method::HEAD, Method::PUT, Method::DELETE, Method::POST, Method::OPTIONS];
-        let known = METHODS.iter().filter(|method| self.routes().any(|route| route.takes(method)));
+        let known = METHODS.iter().filter(|method| self.routes().any(|route| route.accepts_method(method)));
         let known = known.map(Method::as_str).collect::<Vec<_>>().join(", ");
         response.headers_mut().insert(ALLOW, known.try_into().expect("letters and commas"));
         response
@@ -138,12 +130,12 @@ impl Resource {
 }
 
 /// Handles and measures a request, and renders its problem or its panic.
-async fn respond_at(resource: Resource, app: &App, caller: &Caller, request: Request) -> Response {
+async fn dispatch_and_measure(resource: PathRoutes, app: &HttpApp, caller: &HttpCaller, request: Request) -> Response {
     let started = Instant::now();
     let method = request.method().clone();
-    let route = resource.find(&method, request.uri());
-    let label = resource.label(route, request.uri());
-    let reconnect = route.and_then(|route| Reconnect::of(route, &request));
+    let route = resource.find_route(&method, request.uri());
+    let label = resource.metric_label(route, request.uri());
+    let reconnect = route.and_then(|route| SseReconnect::for_request(route, &request));
     let span = tracing::debug_span!(
         "request",
         %method,
@@ -153,99 +145,90 @@ async fn respond_at(resource: Resource, app: &App, caller: &Caller, request: Req
         outcome = tracing::field::Empty,
     );
     let handled = async {
-        if caller.client.is_spare && !FOR_OPERATORS.contains(&label) {
-            let hint =
-                "wait and retry, or use fewer connections; probes and /v1/cluster still work";
-            return Err(
-                ErrorCode::Overloaded.with_hint("this node is at its connection limit", hint)
-            );
+        if caller.client.is_spare && !OPERATOR_ROUTE_LABELS.contains(&label) {
+            let hint = "wait and retry, or use fewer connections; probes and /v1/cluster still work";
+            return Err(ErrorCode::Overloaded.with_hint("this node is at its connection limit", hint));
         }
-        handle(app, caller, resource, route, request).await
+        authorize_and_dispatch(app, caller, resource, route, request).await
     };
     let handled = AssertUnwindSafe(handled.instrument(span.clone()));
     let mut instead = None;
     let mut response = match handled.catch_unwind().await {
         Ok(handled) => handled.unwrap_or_else(|problem| {
-            instead = reconnect.and_then(|reconnect| reconnect.instead_of(&problem));
-            problem::response(&problem)
+            instead = reconnect.and_then(|reconnect| reconnect.response_for_problem(&problem));
+            problem::problem_response(&problem)
         }),
-        Err(_) => panicked(&method),
+        Err(_) => panic_response(&method),
     };
-    auth::offer_passwords(&app.node, &mut response);
+    auth::add_basic_challenge(&app.node, &mut response);
     let took = started.elapsed();
-    if ABOUT_KEYS.contains(&label) {
-        let timing = timing(took, response.extensions().get());
+    if KEY_ROUTE_LABELS.contains(&label) {
+        let timing = server_timing_header(took, response.extensions().get());
         response.headers_mut().insert(SERVER_TIMING, timing);
     }
-    app.metrics.count(label, &method, response.status(), took);
-    record(&span, &method, &response);
+    app.metrics.record_request(label, &method, response.status(), took);
+    record_in_span(&span, &method, &response);
     // Metrics show the failure, whatever the client is sent.
     instead.unwrap_or(response)
 }
 
-/// Authorizes a request and calls its route's handler.
-async fn handle(
-    app: &App,
-    caller: &Caller,
-    resource: Resource,
-    route: Option<&Route>,
+async fn authorize_and_dispatch(
+    app: &HttpApp,
+    caller: &HttpCaller,
+    resource: PathRoutes,
+    route: Option<&HttpRoute>,
     mut request: Request,
-) -> Handled {
-    head::check(request.uri(), request.headers())?;
+) -> HttpHandlerResult {
+    head::check_head_limits(request.uri(), request.headers())?;
     if caller.lacks_tls {
         let detail = "this node accepts only HTTPS; this request was sent unencrypted";
         return Err(ErrorCode::TlsRequired.with_detail(detail));
     }
-    if let Some(probe) = route.filter(|route| route.is_open()) {
-        return probe.answer(app, caller, request).await.map(|it| resource.with_allow(it));
+    if let Some(probe) = route.filter(|route| route.is_public()) {
+        return probe.call_handler(app, caller, request).await.map(|it| resource.add_allow_header(it));
     }
-    let login = auth::log_in(app, caller, route, request.headers()).await?;
-    let Some(route) = route else { return Ok(resource.refuse(request.method(), request.uri())) };
-    let for_user = login.as_ref().map(|it| App {
-        node: it.node.clone(),
-        login: Some(Arc::clone(it)),
-        ..app.clone()
-    });
+    let login = auth::authenticate(app, caller, route, request.headers()).await?;
+    let Some(route) = route else { return Ok(resource.no_route_response(request.method(), request.uri())) };
+    let for_user =
+        login.as_ref().map(|it| HttpApp { node: it.node.clone(), login: Some(Arc::clone(it)), ..app.clone() });
     let app = for_user.as_ref().unwrap_or(app);
-    if route.need != Need::Admin {
-        let upload = Upload::meter(request.body_mut(), route, &app.capacity);
+    if route.access != RequiredAccess::Admin {
+        let upload = BodyReservation::meter_body(request.body_mut(), route, &app.capacity);
         // The node checks each key.
-        let handled = route.answer(app, caller, request).await;
-        return upload.map_or(Ok(()), Upload::finish).and(handled);
+        let handled = route.call_handler(app, caller, request).await;
+        return upload.map_or(Ok(()), BodyReservation::finish).and(handled);
     }
-    let login = login.unwrap_or_else(|| Login::of_default(&app.node, caller.client.address).into());
-    Box::pin(auth::administer(app, caller, &login, route, request)).await
+    let login = login.unwrap_or_else(|| ClientLogin::as_default_user(&app.node, caller.client.address).into());
+    Box::pin(auth::handle_admin_route(app, caller, &login, route, request)).await
 }
 
 /// Builds `Server-Timing`: milliseconds from request head to response head, and a write's stages.
-fn timing(took: Duration, stages: Option<&Stages>) -> HeaderValue {
+fn server_timing_header(took: Duration, stages: Option<&WriteTimings>) -> HeaderValue {
     let mut text = String::with_capacity(64);
     let mut add = |name: &str, took: Duration| {
         let (ms, us) = (took.as_millis(), took.subsec_micros() % 1_000);
         write!(text, "{name};dur={ms}.{us:03}").expect("a string takes all that is written to it");
     };
     add("total", took);
-    if let Some(Stages { queue, commit }) = stages {
+    if let Some(WriteTimings { queue, commit }) = stages {
         add(", queue", *queue);
         add(", commit", *commit);
     }
     HeaderValue::from_maybe_shared(Bytes::from(text)).expect("plain text")
 }
 
-/// Answers for a handler that panicked. The panic itself was printed by the hook.
-fn panicked(method: &Method) -> Response {
-    problem::response(&problem::internal(mutates(method)))
+/// The response for a panicked handler. The hook has already printed the panic.
+fn panic_response(method: &Method) -> Response {
+    problem::problem_response(&problem::panic_problem(is_mutating(method)))
 }
 
-/// Records in the request's span what came of it.
-fn record(span: &tracing::Span, method: &Method, response: &Response) {
+fn record_in_span(span: &tracing::Span, method: &Method, response: &Response) {
     if span.is_disabled() {
         return;
     }
     let status = response.status().as_u16();
-    let outcome = if mutates(method) { outcome(status) } else { "none" };
-    if let Some(shard) = response.headers().get(header::SHARD).and_then(|shard| shard.to_str().ok())
-    {
+    let outcome = if is_mutating(method) { write_outcome_label(status) } else { "none" };
+    if let Some(shard) = response.headers().get(header::SHARD).and_then(|shard| shard.to_str().ok()) {
         span.record("shard", shard);
     }
     span.record("status", status).record("outcome", outcome);
@@ -255,7 +238,7 @@ fn record(span: &tracing::Span, method: &Method, response: &Response) {
 #[cfg(test)]
 mod tests {
     use crate::http::fixture::with_connection;
-    use crate::http::metrics::Format;
+    use crate::http::metrics::MetricsFormat;
 
     use axum::http::StatusCode;
 
@@ -264,10 +247,10 @@ mod tests {
     #[test]
     fn timing_is_in_milliseconds_with_three_decimals() {
         for (us, text) in [(0, "0.000"), (1_234, "1.234"), (30_000_050, "30000.050")] {
-            assert_eq!(timing(Duration::from_micros(us), None), format!("total;dur={text}"));
+            assert_eq!(server_timing_header(Duration::from_micros(us), None), format!("total;dur={text}"));
         }
         let [total, queue, commit] = [1_500, 250, 1_100].map(Duration::from_micros);
-        let of_write = timing(total, Some(&Stages { queue, commit }));
+        let of_write = server_timing_header(total, Some(&WriteTimings { queue, commit }));
         assert_eq!(of_write, "total;dur=1.500, queue;dur=0.250, commit;dur=1.100");
     }
 
@@ -275,14 +258,11 @@ mod tests {
     async fn panicked_handler_leaves_only_writes_unknown() {
         use http_body_util::BodyExt;
         for (method, outcome) in [(Method::PUT, "unknown"), (Method::GET, "not_applied")] {
-            let response = panicked(&method);
+            let response = panic_response(&method);
             assert_eq!(response.status(), StatusCode::INTERNAL_SERVER_ERROR);
             let body = response.into_body().collect().await.expect("a whole body").to_bytes();
             let problem: serde_json::Value = serde_json::from_slice(&body).expect("JSON");
-            assert_eq!(
-                (&problem["code"], &problem["outcome"]),
-                (&"internal".into(), &outcome.into())
-            );
+            assert_eq!((&problem["code"], &problem["outcome"]), (&"internal".into(), &outcome.into()));
         }
     }
 
@@ -291,12 +271,10 @@ mod tests {
         with_connection(1, async |connection| {
             let metrics = &connection.app.metrics;
             let count = |label: &str| {
-                let text = metrics.expose("", &Default::default(), Format::OpenMetrics);
+                let text = metrics.render("", &Default::default(), MetricsFormat::OpenMetrics);
                 let name = format!("steadfast_http_requests_total{{route=\"{label}\"");
                 let lines = text.lines().filter(|line| line.starts_with(&name));
-                lines
-                    .map(|line| line.rsplit(' ').next().unwrap().parse::<u32>().unwrap())
-                    .sum::<u32>()
+                lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u32>().unwrap()).sum::<u32>()
             };
             for (line, label, expected) in [
                 ("GET /v1/kv/a/b", "kv", "key-not-found"),
@@ -326,7 +304,7 @@ mod tests {
                 ("GET /wp-admin", "none", "no-such-route"),
             ] {
                 let before = count(label);
-                let body = connection.ask("admin", line, "{}").await;
+                let body = connection.request_text("admin", line, "{}").await;
                 assert!(body.contains(expected), "{line}: {body}");
                 assert_eq!(count(label), before + 1, "{line}");
             }
@@ -343,7 +321,7 @@ mod tests {
                 ("OPTIONS /livez", 200, Some("GET, HEAD, OPTIONS")),
                 ("PATCH /nothing", 404, None),
             ] {
-                let response = connection.begin(Some("admin"), line, "").await;
+                let response = connection.send_request(Some("admin"), line, "").await;
                 let allow = response.headers().get(ALLOW).map(|it| it.to_str().unwrap());
                 assert_eq!((response.status().as_u16(), allow), (status, allowed), "{line}");
             }

@@ -20,9 +20,9 @@ use steadfast_codec::limits;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::body::PolledFrame;
-use super::capacity::{Capacity, VALUES_MAX};
+use super::capacity::{HttpCapacity, VALUES_MAX};
 use super::problem::ErrorCode;
-use super::route::{BodyKind, Route};
+use super::route::{BodyKind, HttpRoute};
 use crate::memory::{PERMIT_BYTES, REQUEST_BYTES_MAX};
 
 /// Bytes of a body that are not counted.
@@ -32,13 +32,13 @@ const SMALL_VALUES: u32 = 256;
 
 /// The memory reserved for a body, released on drop.
 #[derive(Clone, Debug)]
-pub(super) struct Upload {
+pub(super) struct BodyReservation {
     route: &'static str,
-    progress: Arc<Mutex<Progress>>,
+    progress: Arc<Mutex<BodyReservationState>>,
 }
 
 #[derive(Debug, Default)]
-struct Progress {
+struct BodyReservationState {
     is_waiting: bool,
     has_too_many_values: bool,
     permits: Vec<OwnedSemaphorePermit>,
@@ -46,14 +46,14 @@ struct Progress {
 
 /// A body that waits for memory: for its bytes once it turns out to be large, and for its values
 /// before it ends.
-struct Metered {
+struct MeteredBody {
     body: Body,
-    upload: Upload,
+    upload: BodyReservation,
     read_bytes: u64,
     /// The budget of bytes and the permits to take from it, until they are taken.
     bytes: Option<(Arc<Semaphore>, u32)>,
     /// The budget of values and their count, for JSON, until they are taken.
-    values: Option<(Arc<Semaphore>, ValueCount)>,
+    values: Option<(Arc<Semaphore>, JsonValueCounter)>,
     reserving: Option<BoxFuture<'static, ()>>,
     has_ended: bool,
 }
@@ -61,25 +61,21 @@ struct Metered {
 /// Counts the values in arrays and objects of JSON text, without parsing it. Empty arrays and
 /// objects count as having one.
 #[derive(Debug, Default)]
-struct ValueCount {
+struct JsonValueCounter {
     count: u32,
     is_in_string: bool,
     is_escaped: bool,
 }
 
-impl Upload {
+impl BodyReservation {
     /// Makes a body reserve memory, unless it is known to be small. An unknown length counts as the
     /// route's maximum.
-    pub(super) fn meter(body: &mut Body, route: &Route, capacity: &Capacity) -> Option<Self> {
+    pub(super) fn meter_body(body: &mut Body, route: &HttpRoute, capacity: &HttpCapacity) -> Option<Self> {
         let (bytes_max, is_json) = match route.body {
             BodyKind::Bytes => (limits::VALUE_BYTES_MAX as u64, false),
             BodyKind::Json(_) => (REQUEST_BYTES_MAX, true),
             // An import is read piece by piece, and has a budget of its own.
-            BodyKind::Lines
-            | BodyKind::None
-            | BodyKind::Text
-            | BodyKind::Metrics
-            | BodyKind::Events(_) => return None,
+            BodyKind::Lines | BodyKind::None | BodyKind::Text | BodyKind::Metrics | BodyKind::Events(_) => return None,
         };
         let bytes = body.size_hint().upper().unwrap_or(bytes_max).min(bytes_max);
         if bytes <= if is_json { SMALL_VALUES.into() } else { SMALL_BYTES } {
@@ -87,12 +83,12 @@ impl Upload {
         }
         let permits = u32::try_from(bytes / PERMIT_BYTES as u64).expect("a few MiB");
         let upload = Self { route: route.name, progress: Arc::default() };
-        *body = Body::new(Metered {
+        *body = Body::new(MeteredBody {
             body: std::mem::take(body),
             upload: upload.clone(),
             read_bytes: 0,
             bytes: Some((Arc::clone(&capacity.memory.http.permits), permits)),
-            values: is_json.then(|| (Arc::clone(&capacity.json_values), ValueCount::default())),
+            values: is_json.then(|| (Arc::clone(&capacity.json_values), JsonValueCounter::default())),
             reserving: None,
             has_ended: false,
         });
@@ -101,17 +97,13 @@ impl Upload {
 
     /// Fails if the body was withheld from the handler, whose own error does not say why.
     pub(super) fn finish(self) -> Result<(), Box<Problem>> {
-        let progress = self.progress();
+        let progress = self.lock_state();
         if progress.has_too_many_values {
             let detail = format!("the body has more than {VALUES_MAX} JSON values");
             let hint = "split it; GET /v1/limits has the limits";
             return Err(match self.route {
-                "command" => {
-                    ErrorCode::BadCommand.with_title("The command is too long", detail, hint)
-                }
-                _ => {
-                    ErrorCode::TooManyItems.with_title("The body has too many items", detail, hint)
-                }
+                "command" => ErrorCode::BadCommand.with_title("The command is too long", detail, hint),
+                _ => ErrorCode::TooManyItems.with_title("The body has too many items", detail, hint),
             });
         }
         if progress.is_waiting {
@@ -125,21 +117,21 @@ impl Upload {
     fn reserve(&self, budget: Arc<Semaphore>, count: u32) -> BoxFuture<'static, ()> {
         let upload = self.clone();
         Box::pin(async move {
-            upload.progress().is_waiting = true;
+            upload.lock_state().is_waiting = true;
             let permit = budget.acquire_many_owned(count).await.expect("nothing closes it");
-            let mut progress = upload.progress();
+            let mut progress = upload.lock_state();
             progress.is_waiting = false;
             progress.permits.push(permit);
         })
     }
 
-    fn progress(&self) -> MutexGuard<'_, Progress> {
+    fn lock_state(&self) -> MutexGuard<'_, BodyReservationState> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl ValueCount {
-    fn add(&mut self, text: &[u8]) {
+impl JsonValueCounter {
+    fn feed(&mut self, text: &[u8]) {
         for byte in text {
             match byte {
                 _ if self.is_escaped => self.is_escaped = false,
@@ -152,7 +144,7 @@ impl ValueCount {
     }
 }
 
-impl HttpBody for Metered {
+impl HttpBody for MeteredBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -164,11 +156,11 @@ impl HttpBody for Metered {
                 this.reserving = None;
             }
             if this.has_ended {
-                let Some((budget, ValueCount { count, .. })) = this.values.take() else {
+                let Some((budget, JsonValueCounter { count, .. })) = this.values.take() else {
                     return Poll::Ready(None);
                 };
                 if VALUES_MAX < count {
-                    this.upload.progress().has_too_many_values = true;
+                    this.upload.lock_state().has_too_many_values = true;
                     return Poll::Ready(Some(Err(axum::Error::new("too many values"))));
                 }
                 this.reserving = (SMALL_VALUES < count).then(|| this.upload.reserve(budget, count));
@@ -179,7 +171,7 @@ impl HttpBody for Metered {
             } else if let Some(frame) = ready!(Pin::new(&mut this.body).poll_frame(context)) {
                 if let Some(data) = frame.as_ref().ok().and_then(Frame::data_ref) {
                     this.read_bytes += data.len() as u64;
-                    this.values.iter_mut().for_each(|(_, count)| count.add(data));
+                    this.values.iter_mut().for_each(|(_, count)| count.feed(data));
                 }
                 return Poll::Ready(Some(frame));
             } else {
@@ -198,74 +190,77 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::http::body::read;
+    use crate::http::body::read_body;
     use crate::http::routes::ROUTES;
-    use crate::memory::Memory;
+    use crate::memory::ClientMemoryPools;
 
     /// Reads a body as a route does. Returns what it holds, or the status that refuses it.
-    async fn send(capacity: &Capacity, route: &str, mut body: Body) -> Result<Option<Upload>, u16> {
+    async fn read_metered(
+        capacity: &HttpCapacity,
+        route: &str,
+        mut body: Body,
+    ) -> Result<Option<BodyReservation>, u16> {
         let route = ROUTES.iter().find(|it| it.name == route).unwrap();
-        let upload = Upload::meter(&mut body, route, capacity);
-        let read = read(body, 8 << 20, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await;
-        let finished = upload.clone().map_or(Ok(()), Upload::finish);
+        let upload = BodyReservation::meter_body(&mut body, route, capacity);
+        let read = read_body(body, 8 << 20, Instant::now() + limits::WRITE_TIMEOUT_DEFAULT).await;
+        let finished = upload.clone().map_or(Ok(()), BodyReservation::finish);
         finished.and(read).map(|_| upload).map_err(|problem| problem.status)
     }
 
-    fn zeros(bytes: usize, is_chunked: bool) -> Body {
+    fn zero_body(bytes: usize, is_chunked: bool) -> Body {
         let body = Body::from(vec![0; bytes]);
         if is_chunked { Body::from_stream(body.into_data_stream()) } else { body }
     }
 
-    fn numbers(count: u32) -> Body {
+    fn number_array_body(count: u32) -> Body {
         Body::from(serde_json::to_vec(&vec![1; count as usize]).unwrap())
     }
 
     #[tokio::test(start_paused = true)]
     async fn large_bodies_wait_for_memory_and_small_ones_do_not() {
-        let capacity = &Capacity::new(None, Memory::new(Some(256 << 20)));
+        let capacity = &HttpCapacity::new(None, ClientMemoryPools::new(Some(256 << 20)));
         let mut held = Vec::new();
-        for body in [zeros(8 << 20, false), zeros(100_000, true)] {
-            held.push(send(capacity, "batch", body).await.unwrap());
+        for body in [zero_body(8 << 20, false), zero_body(100_000, true)] {
+            held.push(read_metered(capacity, "batch", body).await.unwrap());
         }
-        assert_eq!(capacity.memory.requests_bytes(), 16 << 20);
+        assert_eq!(capacity.memory.requests_held_bytes(), 16 << 20);
         for is_chunked in [false, true] {
-            assert!(send(capacity, "batch", zeros(1_000, is_chunked)).await.is_ok());
-            assert_eq!(send(capacity, "batch", zeros(100_000, is_chunked)).await.err(), Some(503));
+            assert!(read_metered(capacity, "batch", zero_body(1_000, is_chunked)).await.is_ok());
+            assert_eq!(read_metered(capacity, "batch", zero_body(100_000, is_chunked)).await.err(), Some(503));
         }
         drop(held);
-        assert!(send(capacity, "batch", zeros(100_000, true)).await.is_ok());
-        assert_eq!(capacity.memory.requests_bytes(), 0);
+        assert!(read_metered(capacity, "batch", zero_body(100_000, true)).await.is_ok());
+        assert_eq!(capacity.memory.requests_held_bytes(), 0);
     }
 
     #[tokio::test(start_paused = true)]
     async fn short_bodies_with_many_values_wait_for_memory() {
-        let capacity = &Capacity::new(None, Memory::new(Some(256 << 20)));
+        let capacity = &HttpCapacity::new(None, ClientMemoryPools::new(Some(256 << 20)));
         let mut held = Vec::new();
         for _ in 0..capacity.json_values.available_permits() / 4_096 {
-            held.push(send(capacity, "command", numbers(4_096)).await.unwrap());
+            held.push(read_metered(capacity, "command", number_array_body(4_096)).await.unwrap());
         }
-        assert_eq!(send(capacity, "command", numbers(4_096)).await.err(), Some(503));
-        assert!(send(capacity, "command", numbers(SMALL_VALUES)).await.is_ok());
+        assert_eq!(read_metered(capacity, "command", number_array_body(4_096)).await.err(), Some(503));
+        assert!(read_metered(capacity, "command", number_array_body(SMALL_VALUES)).await.is_ok());
         drop(held);
-        assert!(send(capacity, "command", numbers(VALUES_MAX)).await.is_ok());
+        assert!(read_metered(capacity, "command", number_array_body(VALUES_MAX)).await.is_ok());
     }
 
     #[tokio::test]
     async fn too_many_values_are_refused_unparsed() {
-        let capacity = &Capacity::new(None, Memory::new(None));
-        for (route, status) in [("mget", 422), ("batch", 422), ("transact", 422), ("command", 400)]
-        {
-            assert_eq!(send(capacity, route, numbers(VALUES_MAX + 1)).await.err(), Some(status));
+        let capacity = &HttpCapacity::new(None, ClientMemoryPools::new(None));
+        for (route, status) in [("mget", 422), ("batch", 422), ("transact", 422), ("command", 400)] {
+            assert_eq!(read_metered(capacity, route, number_array_body(VALUES_MAX + 1)).await.err(), Some(status));
         }
-        assert!(send(capacity, "put", numbers(VALUES_MAX + 1)).await.is_ok(), "a value is opaque");
+        assert!(read_metered(capacity, "put", number_array_body(VALUES_MAX + 1)).await.is_ok(), "a value is opaque");
     }
 
     #[test]
-    fn values_are_counted_outside_strings_in_any_chunks() {
+    fn json_values_are_counted_across_chunks_and_not_inside_strings() {
         let text = br#"{"a,[": ["\",{", "\\", 1], "b": {"c": 2}}"#;
         for chunk_bytes in 1..text.len() {
-            let mut values = ValueCount::default();
-            text.chunks(chunk_bytes).for_each(|chunk| values.add(chunk));
+            let mut values = JsonValueCounter::default();
+            text.chunks(chunk_bytes).for_each(|chunk| values.feed(chunk));
             assert_eq!(values.count, 6);
         }
     }

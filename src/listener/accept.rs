@@ -6,24 +6,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
-use steadfast_raft::sys::runtime::{Task, Threads, spawn};
+use steadfast_raft::sys::runtime::{RuntimeThreads, Task, spawn};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::connections::{ConnectionSlot, ConnectionTable, WhenFull};
+use super::connections::{ConnectionLimitPolicy, ConnectionSlot, ConnectionTable};
 use super::draining::ShutdownPhase;
-use crate::tls::{Port, Stream, Tls};
+use crate::tls::{MaybeTlsStream, TlsContext, TlsPortKind};
 
 /// Pause after running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Minimum interval between warnings about that.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Closes the connection of a client that vanishes, as when its host loses power.
-const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
-    .with_time(Duration::from_secs(60))
-    .with_interval(Duration::from_secs(20))
-    .with_retries(3);
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(20)).with_retries(3);
 
 /// What is spoken on a port.
 pub(crate) trait ClientProtocol: Send + Sync + 'static {
@@ -47,7 +45,7 @@ pub(crate) trait ClientProtocol: Send + Sync + 'static {
 #[derive(Debug)]
 pub(crate) struct AcceptedSocket {
     stream: TcpStream,
-    tls: Option<Tls>,
+    tls: Option<TlsContext>,
     pub(crate) remote: SocketAddr,
     pub(crate) local: SocketAddr,
     pub(crate) phase: watch::Receiver<ShutdownPhase>,
@@ -65,8 +63,8 @@ pub(crate) struct ClientListener {
 /// The accept loop's state.
 struct Acceptor<P> {
     protocol: Arc<P>,
-    tls: Option<Tls>,
-    threads: Threads,
+    tls: Option<TlsContext>,
+    threads: RuntimeThreads,
     phase: watch::Receiver<ShutdownPhase>,
     warned_at: Option<Instant>,
 }
@@ -74,29 +72,27 @@ struct Acceptor<P> {
 impl AcceptedSocket {
     /// Sets the socket's options, and performs the TLS handshake if the client starts one. Also
     /// returns whether it should have, and must be told so. Gives up if `cancelled` resolves.
-    pub(crate) async fn open(
+    pub(crate) async fn configure_and_handshake(
         mut self,
         time_max: Duration,
         cancelled: impl Future<Output = ()>,
-    ) -> Option<(Stream, bool)> {
+    ) -> Option<(MaybeTlsStream, bool)> {
         let opening = async {
             self.stream.set_nodelay(true)?;
             SockRef::from(&self.stream).set_tcp_keepalive(&KEEPALIVE)?;
-            let Some(tls) = &self.tls else { return Ok((Stream::Plain(self.stream), false)) };
-            let stream = timeout(time_max, tls.accept(self.stream, Port::Clients)).await??;
-            let lacks_tls = stream.is_plain() && !tls.takes_plain();
+            let Some(tls) = &self.tls else { return Ok((MaybeTlsStream::Plain(self.stream), false)) };
+            let stream = timeout(time_max, tls.accept(self.stream, TlsPortKind::Clients)).await??;
+            let lacks_tls = stream.is_plaintext() && !tls.allows_plaintext();
             io::Result::Ok((stream, lacks_tls))
         };
         let opened = tokio::select! {
             biased;
             opened = opening => opened,
-            () = ShutdownPhase::Closing.reached(&mut self.phase) => return None,
+            () = ShutdownPhase::Closing.wait_until_reached(&mut self.phase) => return None,
             () = cancelled => return None,
         };
         let address = self.remote;
-        opened
-            .inspect_err(|error| tracing::debug!(%error, %address, "cannot open a connection"))
-            .ok()
+        opened.inspect_err(|error| tracing::debug!(%error, %address, "cannot open a connection")).ok()
     }
 }
 
@@ -105,23 +101,18 @@ impl ClientListener {
     pub(crate) fn start<P: ClientProtocol>(
         socket: TcpListener,
         protocol: P,
-        tls: Option<Tls>,
-        threads: Threads,
+        tls: Option<TlsContext>,
+        threads: RuntimeThreads,
     ) -> Self {
         let (sender, phase) = watch::channel(ShutdownPhase::Serving);
         let protocol = Arc::new(protocol);
         let connections = Arc::clone(protocol.connections());
         let acceptor = Acceptor { protocol, tls, threads, phase, warned_at: None };
-        Self {
-            protocol: P::NAME,
-            accepting: spawn(acceptor.run(socket)),
-            connections,
-            phase: sender,
-        }
+        Self { protocol: P::NAME, accepting: spawn(acceptor.run(socket)), connections, phase: sender }
     }
 
     /// Resolves with a message if the accept loop stops unexpectedly.
-    pub(crate) async fn failed(&mut self) -> String {
+    pub(crate) async fn wait_for_failure(&mut self) -> String {
         match (&mut self.accepting).await {
             Ok(()) => format!("the {} listener failed: the listener has closed", self.protocol),
             Err(panicked) => format!("the {} listener failed: {panicked}", self.protocol),
@@ -135,7 +126,7 @@ impl ClientListener {
         // It exits on request; any panic was already printed.
         drop(self.accepting.await);
         self.phase.send_replace(ShutdownPhase::Draining);
-        let drained = self.connections.emptied();
+        let drained = self.connections.wait_until_empty();
         tokio::pin!(drained);
         if timeout_at(idle_until, &mut drained).await.is_ok() {
             return;
@@ -154,12 +145,12 @@ impl<P: ClientProtocol> Acceptor<P> {
         loop {
             tokio::select! {
                 () = self.admit_next(&socket) => {}
-                () = ShutdownPhase::Refusing.reached(&mut phase) => break,
+                () = ShutdownPhase::Refusing.wait_until_reached(&mut phase) => break,
             }
         }
         for (stream, remote) in take_backlog(socket) {
-            let Some(permit) = self.protocol.connections().try_permit() else { break };
-            self.hand_over(stream, remote, permit);
+            let Some(permit) = self.protocol.connections().try_acquire_permit() else { break };
+            self.spawn_connection(stream, remote, permit);
         }
         self.protocol.begin_draining();
     }
@@ -168,17 +159,17 @@ impl<P: ClientProtocol> Acceptor<P> {
     async fn admit_next(&mut self, socket: &TcpListener) {
         let connections = Arc::clone(self.protocol.connections());
         match connections.when_full {
-            WhenFull::EvictIdle => {
-                let permit = connections.permit().await;
+            ConnectionLimitPolicy::EvictIdle => {
+                let permit = connections.acquire_permit().await;
                 let (stream, remote) = self.accept(socket).await;
-                self.hand_over(stream, remote, permit);
+                self.spawn_connection(stream, remote, permit);
             }
-            WhenFull::Reject(reply) => {
+            ConnectionLimitPolicy::Reject(reply) => {
                 let (stream, remote) = self.accept(socket).await;
-                if let Some(permit) = connections.try_permit() {
-                    return self.hand_over(stream, remote, permit);
+                if let Some(permit) = connections.try_acquire_permit() {
+                    return self.spawn_connection(stream, remote, permit);
                 }
-                connections.count_rejected();
+                connections.record_rejection();
                 // It fits in a new socket's buffer; an error means that the client is gone.
                 drop(stream.into_std().and_then(|mut stream| stream.write(reply)));
             }
@@ -207,11 +198,11 @@ impl<P: ClientProtocol> Acceptor<P> {
     }
 
     /// Hands a connection to one of the node's threads.
-    fn hand_over(&self, stream: TcpStream, remote: SocketAddr, permit: OwnedSemaphorePermit) {
-        let slot = self.protocol.connections().enter(remote.ip().to_canonical(), permit);
+    fn spawn_connection(&self, stream: TcpStream, remote: SocketAddr, permit: OwnedSemaphorePermit) {
+        let slot = self.protocol.connections().register(remote.ip().to_canonical(), permit);
         let (tls, phase) = (self.tls.clone(), self.phase.clone());
         let handed = stream.local_addr().and_then(|local| {
-            self.threads.serve(stream, |stream| {
+            self.threads.spawn_connection(stream, |stream| {
                 let socket = AcceptedSocket { stream, tls, remote, local, phase };
                 Arc::clone(&self.protocol).serve(socket, slot)
             })
@@ -249,8 +240,8 @@ mod tests {
         let (stream, remote) = listener.accept().await.unwrap();
         let (_sender, phase) = watch::channel(ShutdownPhase::Serving);
         let accepted = AcceptedSocket { stream, tls: None, remote, local, phase };
-        let opened = accepted.open(Duration::from_secs(1), pending()).await;
-        let Some((Stream::Plain(stream), false)) = opened else { panic!("{opened:?}") };
+        let opened = accepted.configure_and_handshake(Duration::from_secs(1), pending()).await;
+        let Some((MaybeTlsStream::Plain(stream), false)) = opened else { panic!("{opened:?}") };
         let socket = SockRef::from(&stream);
         assert!(socket.keepalive().unwrap() && stream.nodelay().unwrap());
         assert_eq!(socket.tcp_keepalive_time().unwrap().as_secs(), 60);

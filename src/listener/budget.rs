@@ -2,7 +2,7 @@
 //!
 //! All holders of a budget may be waiting for more of it. Each therefore also waits for one of a few
 //! overflow permits, whose holders finish without waiting again. While others wait, a holder must
-//! keep sending or reading: see [`StallAllowance`].
+//! keep sending or reading: see [`SlowClientTimeBudget`].
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::memory::{PERMIT_BYTES, Pool};
+use crate::memory::{MemoryPool, PERMIT_BYTES};
 
 /// Bytes of each budget that a connection holds without a reservation.
 pub(crate) const SMALL_BYTES: usize = 16 << 10;
@@ -19,45 +19,44 @@ pub(crate) const SMALL_BYTES: usize = 16 << 10;
 const OVERFLOWS_MAX: usize = 8;
 
 /// How long a client that holds memory may keep the node waiting, before it has transferred anything.
-const PATIENCE_MIN: Duration = Duration::from_secs(2);
-/// Each byte transferred adds patience, so a client at this rate never runs out of it.
+const STALL_ALLOWANCE_MIN: Duration = Duration::from_secs(2);
+/// Each byte transferred adds to the allowance, so a client at this rate never runs out of it.
 const RATE_MIN_BYTES_PER_S: f64 = 65_536.0;
-/// The cap on patience. A full socket becomes writable only once a third of its buffer, over a MiB, has been read.
-const PATIENCE_MAX: Duration = Duration::from_secs(8);
+/// The cap on the allowance. A full socket becomes writable only once a third of its buffer, over a MiB, has been read.
+const STALL_ALLOWANCE_MAX: Duration = Duration::from_secs(8);
 /// How often a stalled transfer is checked. It is also the most that one wait counts, because the node itself may have
 /// been paused.
 pub(crate) const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A pool, with its overflow permits.
 #[derive(Debug)]
-pub(crate) struct MemoryBudget {
-    pub(crate) pool: Pool,
-    overflows: Arc<Semaphore>,
-    /// How many clients wait.
+pub(crate) struct ClientMemoryBudget {
+    pub(crate) pool: MemoryPool,
+    overflow_permits: Arc<Semaphore>,
     waiting: AtomicUsize,
 }
 
 /// A part of a budget, released on drop.
 #[derive(Debug)]
-pub(crate) struct Reservation {
-    budget: Arc<MemoryBudget>,
+pub(crate) struct MemoryReservation {
+    budget: Arc<ClientMemoryBudget>,
     permit: Option<OwnedSemaphorePermit>,
     overflow: Option<OwnedSemaphorePermit>,
 }
 
 /// How much longer a client that holds memory may keep the node waiting.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct StallAllowance(Duration);
+pub(crate) struct SlowClientTimeBudget(Duration);
 
-impl MemoryBudget {
-    pub(crate) fn new(pool: &Pool, overflows: usize) -> Arc<Self> {
-        let overflows = Arc::new(Semaphore::new(overflows.min(OVERFLOWS_MAX)));
-        Arc::new(Self { pool: pool.clone(), overflows, waiting: AtomicUsize::new(0) })
+impl ClientMemoryBudget {
+    pub(crate) fn new(pool: &MemoryPool, overflow_permits: usize) -> Arc<Self> {
+        let overflow_permits = Arc::new(Semaphore::new(overflow_permits.min(OVERFLOWS_MAX)));
+        Arc::new(Self { pool: pool.clone(), overflow_permits, waiting: AtomicUsize::new(0) })
     }
 }
 
-impl Reservation {
-    pub(crate) fn empty(budget: &Arc<MemoryBudget>) -> Self {
+impl MemoryReservation {
+    pub(crate) fn empty(budget: &Arc<ClientMemoryBudget>) -> Self {
         Self { budget: Arc::clone(budget), permit: None, overflow: None }
     }
 
@@ -71,7 +70,7 @@ impl Reservation {
     }
 
     /// Whether it has an overflow permit, which covers any size.
-    pub(crate) fn has_overflow(&self) -> bool {
+    pub(crate) fn has_overflow_permit(&self) -> bool {
         self.overflow.is_some()
     }
 
@@ -80,18 +79,18 @@ impl Reservation {
     }
 
     /// Whether it holds memory that another client waits for.
-    pub(crate) fn is_awaited(&self) -> bool {
+    pub(crate) fn has_waiters(&self) -> bool {
         !self.is_empty() && 0 < self.budget.waiting.load(Relaxed)
     }
 
-    /// Grows or shrinks it to `bytes`, if the pool has room. If not, it stays as it is.
+    /// Resizes it to `bytes` if the pool allows; otherwise leaves it unchanged.
     pub(crate) fn try_resize(&mut self, bytes: usize) -> bool {
         let (wanted, held) = (permits_for(bytes), self.permits());
         if wanted < held {
             drop(self.permit.as_mut().and_then(|permit| permit.split(held - wanted)));
         } else if held < wanted {
             let pool = Arc::clone(&self.budget.pool.permits);
-            let Ok(more) = pool.try_acquire_many_owned(narrow(wanted - held)) else { return false };
+            let Ok(more) = pool.try_acquire_many_owned(permits_to_u32(wanted - held)) else { return false };
             self.add(more);
         }
         self.overflow = None;
@@ -104,13 +103,13 @@ impl Reservation {
             return;
         }
         let budget = Arc::clone(&self.budget);
-        let lacking = narrow(permits_for(bytes) - self.permits());
+        let lacking = permits_to_u32(permits_for(bytes) - self.permits());
         let from_pool = Arc::clone(&budget.pool.permits).acquire_many_owned(lacking);
-        let _waiting = WaiterGuard::begin(&budget.waiting);
+        let _waiting = WaiterCountGuard::begin(&budget.waiting);
         tokio::select! {
             biased;
             more = from_pool, if bytes <= budget.pool.bytes => self.add(more.expect("it is never closed")),
-            overflow = Arc::clone(&budget.overflows).acquire_owned() => {
+            overflow = Arc::clone(&budget.overflow_permits).acquire_owned() => {
                 self.overflow = Some(overflow.expect("it is never closed"));
             }
         }
@@ -124,14 +123,14 @@ impl Reservation {
     }
 }
 
-impl StallAllowance {
-    pub(crate) const INITIAL: Self = Self(PATIENCE_MIN);
+impl SlowClientTimeBudget {
+    pub(crate) const INITIAL: Self = Self(STALL_ALLOWANCE_MIN);
 
     /// Records that the node waited so long for the client to send or read so many bytes.
     pub(crate) fn record_transfer(&mut self, bytes: usize, waited: Duration) {
         let earned = Duration::from_secs_f64(bytes as f64 / RATE_MIN_BYTES_PER_S);
         let left = (self.0 + earned).saturating_sub(waited.min(STALL_CHECK_INTERVAL));
-        self.0 = left.min(PATIENCE_MAX);
+        self.0 = left.min(STALL_ALLOWANCE_MAX);
     }
 
     pub(crate) fn is_exhausted(self) -> bool {
@@ -140,16 +139,16 @@ impl StallAllowance {
 }
 
 /// Counts a waiting client for as long as it lives.
-struct WaiterGuard<'a>(&'a AtomicUsize);
+struct WaiterCountGuard<'a>(&'a AtomicUsize);
 
-impl<'a> WaiterGuard<'a> {
+impl<'a> WaiterCountGuard<'a> {
     fn begin(count: &'a AtomicUsize) -> Self {
         count.fetch_add(1, Relaxed);
         Self(count)
     }
 }
 
-impl Drop for WaiterGuard<'_> {
+impl Drop for WaiterCountGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Relaxed);
     }
@@ -159,6 +158,6 @@ fn permits_for(bytes: usize) -> usize {
     if bytes <= SMALL_BYTES { 0 } else { bytes.div_ceil(PERMIT_BYTES) }
 }
 
-fn narrow(permits: usize) -> u32 {
+fn permits_to_u32(permits: usize) -> u32 {
     u32::try_from(permits).expect("what is asked for is bounded")
 }

@@ -18,11 +18,11 @@ use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
-use crate::memory::Memory;
+use crate::memory::ClientMemoryPools;
 
 /// Maximum connections of a port, if file descriptors and memory allow.
 pub(crate) const CONNECTIONS_MAX: u32 = 10_000;
-/// Extra connections for probes and operators: see [`WhenFull::EvictIdle`].
+/// Extra connections for probes and operators: see [`ConnectionLimitPolicy::EvictIdle`].
 pub(crate) const SPARE_CONNECTIONS: u32 = 64;
 /// Minimum idle time before a connection may be evicted.
 const IDLE_MIN: Duration = Duration::from_secs(1);
@@ -37,7 +37,7 @@ const UNSET: u64 = u64::MAX;
 
 /// What a port at its limit does with a new connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WhenFull {
+pub(crate) enum ConnectionLimitPolicy {
     /// Evicts the longest-idle client. If none is idle, the new one gets a spare slot, or waits.
     EvictIdle,
     /// Sends this reply, and closes it.
@@ -49,19 +49,19 @@ pub(crate) enum WhenFull {
 pub(crate) struct ConnectionTable {
     /// The limit, without spare slots.
     pub(crate) connections_max: u32,
-    pub(super) when_full: WhenFull,
+    pub(super) when_full: ConnectionLimitPolicy,
     spare: u32,
     permits: Arc<Semaphore>,
-    rejected: AtomicU64,
+    rejected_count: AtomicU64,
     /// Times are counted from here, in microseconds.
     began: Instant,
-    index: Mutex<IdleIndex>,
+    index: Mutex<IdleConnectionIndex>,
     /// Bytes of large responses, unsent or being built.
     pub(super) unsent_bytes: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
-struct IdleIndex {
+struct IdleConnectionIndex {
     /// Keyed by [`ConnectionState::indexed_at`] and [`ConnectionState::number`].
     by_idle_since: BTreeMap<(u64, u64), Arc<ConnectionState>>,
     next_number: u64,
@@ -96,17 +96,16 @@ pub(crate) struct ConnectionSlot {
 
 impl ConnectionTable {
     /// Sizes it for memory and for the file descriptors that its connections may use, if limited.
-    pub(crate) fn new(files: Option<u64>, memory: &Memory, when_full: WhenFull) -> Arc<Self> {
-        let spare = if when_full == WhenFull::EvictIdle { SPARE_CONNECTIONS } else { 0 };
+    pub(crate) fn new(files: Option<u64>, memory: &ClientMemoryPools, when_full: ConnectionLimitPolicy) -> Arc<Self> {
+        let spare = if when_full == ConnectionLimitPolicy::EvictIdle { SPARE_CONNECTIONS } else { 0 };
         let files = files.and_then(|files| u32::try_from(files).ok()).unwrap_or(u32::MAX);
-        let connections_max =
-            files.saturating_sub(spare).clamp(1, CONNECTIONS_MAX).min(memory.connections_max());
+        let connections_max = files.saturating_sub(spare).clamp(1, CONNECTIONS_MAX).min(memory.connections_max());
         Arc::new(Self {
             connections_max,
             when_full,
             spare,
             permits: Arc::new(Semaphore::new((connections_max + spare) as usize)),
-            rejected: AtomicU64::new(0),
+            rejected_count: AtomicU64::new(0),
             began: Instant::now(),
             index: Mutex::default(),
             unsent_bytes: AtomicUsize::new(0),
@@ -114,9 +113,9 @@ impl ConnectionTable {
     }
 
     /// Waits for a free slot, evicting idle clients.
-    pub(crate) async fn permit(&self) -> OwnedSemaphorePermit {
+    pub(crate) async fn acquire_permit(&self) -> OwnedSemaphorePermit {
         loop {
-            if let Some(permit) = self.try_permit() {
+            if let Some(permit) = self.try_acquire_permit() {
                 return permit;
             }
             self.evict_idle();
@@ -127,31 +126,27 @@ impl ConnectionTable {
         }
     }
 
-    pub(super) fn try_permit(&self) -> Option<OwnedSemaphorePermit> {
+    pub(super) fn try_acquire_permit(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.permits).try_acquire_owned().ok()
     }
 
-    pub(super) fn count_rejected(&self) {
-        self.rejected.fetch_add(1, Relaxed);
+    pub(super) fn record_rejection(&self) {
+        self.rejected_count.fetch_add(1, Relaxed);
     }
 
     /// Returns how many connections were rejected because the port was full.
-    pub(crate) fn rejected(&self) -> u64 {
-        self.rejected.load(Relaxed)
+    pub(crate) fn rejected_count(&self) -> u64 {
+        self.rejected_count.load(Relaxed)
     }
 
     /// Waits until all connections are closed, admitting no new ones.
-    pub(super) async fn emptied(&self) {
+    pub(super) async fn wait_until_empty(&self) {
         let all = self.permits.acquire_many(self.connections_max + self.spare).await;
         drop(all.expect("nothing closes this semaphore"));
     }
 
     /// Registers a connection.
-    pub(crate) fn enter(
-        self: &Arc<Self>,
-        address: IpAddr,
-        permit: OwnedSemaphorePermit,
-    ) -> ConnectionSlot {
+    pub(crate) fn register(self: &Arc<Self>, address: IpAddr, permit: OwnedSemaphorePermit) -> ConnectionSlot {
         let is_full = self.permits.available_permits() < self.spare as usize;
         let is_spare = is_full && !self.evict_idle();
         let now = self.now();
@@ -178,15 +173,13 @@ impl ConnectionTable {
     /// Evicts the longest-idle client, if the port does so. Returns whether there was one.
     pub(super) fn evict_idle(&self) -> bool {
         let mut index = self.index();
-        let has_just_failed =
-            index.last_failed_search.is_some_and(|at| at.elapsed() < POLL_INTERVAL);
-        if has_just_failed || self.when_full != WhenFull::EvictIdle {
+        let has_just_failed = index.last_failed_search.is_some_and(|at| at.elapsed() < POLL_INTERVAL);
+        if has_just_failed || self.when_full != ConnectionLimitPolicy::EvictIdle {
             return false;
         }
-        let (now, idle_min) = (self.now(), micros(IDLE_MIN));
+        let (now, idle_min) = (self.now(), to_micros(IDLE_MIN));
         while let Some(first) = index.by_idle_since.first_entry() {
-            let ((indexed_at, number), idle_since) =
-                (*first.key(), first.get().idle_since.load(Relaxed));
+            let ((indexed_at, number), idle_since) = (*first.key(), first.get().idle_since.load(Relaxed));
             // All others are indexed later, and none has been idle for longer.
             if now < indexed_at.saturating_add(idle_min) {
                 break;
@@ -206,15 +199,13 @@ impl ConnectionTable {
 
     /// Disconnects the longest-stalled readers until `excess` bytes are free.
     pub(super) fn disconnect_stalled(&self, mut excess: usize) {
-        let Some(since) = self.now().checked_sub(micros(STALL_TIME)) else { return };
+        let Some(since) = self.now().checked_sub(to_micros(STALL_TIME)) else { return };
         let index = self.index();
         let mut slow: Vec<_> = index
             .by_idle_since
             .values()
             .map(|client| (client.sending_since.load(Relaxed), client))
-            .filter(|(sending_since, client)| {
-                *sending_since <= since && !client.is_cut.load(Relaxed)
-            })
+            .filter(|(sending_since, client)| *sending_since <= since && !client.is_cut.load(Relaxed))
             .collect();
         slow.sort_by_key(|(sending_since, _)| *sending_since);
         for (_, client) in slow {
@@ -232,10 +223,10 @@ impl ConnectionTable {
     }
 
     fn now(&self) -> u64 {
-        micros(self.began.elapsed())
+        to_micros(self.began.elapsed())
     }
 
-    fn index(&self) -> MutexGuard<'_, IdleIndex> {
+    fn index(&self) -> MutexGuard<'_, IdleConnectionIndex> {
         self.index.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -249,13 +240,12 @@ impl ConnectionState {
         self.idle_since.store(self.table.now(), Relaxed);
     }
 
-    /// Whether no request is in progress.
     pub(crate) fn is_idle(&self) -> bool {
         self.idle_since.load(Relaxed) != UNSET
     }
 
     /// Whether it has never sent a request.
-    pub(crate) fn is_silent(&self) -> bool {
+    pub(crate) fn has_sent_nothing(&self) -> bool {
         self.idle_since.load(Relaxed) == self.connected_at
     }
 
@@ -270,12 +260,10 @@ impl ConnectionState {
         }
     }
 
-    /// Records that it has taken a piece of that response.
-    pub(crate) fn took_piece(&self) {
+    pub(crate) fn record_send_progress(&self) {
         self.sending_since.store(self.table.now(), Relaxed);
     }
 
-    /// Records that the large response was sent.
     pub(crate) fn end_large_response(&self) {
         let bytes = self.response_bytes.swap(0, Relaxed);
         if 0 < bytes {
@@ -284,13 +272,12 @@ impl ConnectionState {
         }
     }
 
-    /// Waits until the connection is evicted.
-    pub(crate) async fn evicted(&self) {
+    pub(crate) async fn wait_for_eviction(&self) {
         self.evicted.notified().await;
     }
 
     /// Whether it must be closed at once, even mid-response.
-    pub(crate) fn is_cut(&self) -> bool {
+    pub(crate) fn is_aborted(&self) -> bool {
         self.is_cut.load(Relaxed)
     }
 }
@@ -311,7 +298,7 @@ impl Drop for ConnectionSlot {
     }
 }
 
-fn micros(time: Duration) -> u64 {
+fn to_micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
@@ -325,25 +312,25 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     /// Returns a table for three clients.
-    fn small() -> Arc<ConnectionTable> {
+    fn three_client_table() -> Arc<ConnectionTable> {
         let files = u64::from(SPARE_CONNECTIONS + 3);
-        ConnectionTable::new(Some(files), &Memory::new(None), WhenFull::EvictIdle)
+        ConnectionTable::new(Some(files), &ClientMemoryPools::new(None), ConnectionLimitPolicy::EvictIdle)
     }
 
-    async fn enter(table: &Arc<ConnectionTable>) -> ConnectionSlot {
-        table.enter(IpAddr::from([127, 0, 0, 1]), table.permit().await)
+    async fn register_connection(table: &Arc<ConnectionTable>) -> ConnectionSlot {
+        table.register(IpAddr::from([127, 0, 0, 1]), table.acquire_permit().await)
     }
 
-    fn evicted(connections: &[ConnectionSlot]) -> Vec<bool> {
-        connections.iter().map(|slot| slot.evicted().now_or_never().is_some()).collect()
+    fn eviction_flags(connections: &[ConnectionSlot]) -> Vec<bool> {
+        connections.iter().map(|slot| slot.wait_for_eviction().now_or_never().is_some()).collect()
     }
 
     #[tokio::test(start_paused = true)]
     async fn longest_idle_client_is_evicted() {
-        let table = small();
+        let table = three_client_table();
         let mut connections = Vec::new();
         for _ in 0..3 {
-            connections.push(enter(&table).await);
+            connections.push(register_connection(&table).await);
             advance(SECOND).await;
         }
         // The first has asked since, and the second is still being answered.
@@ -351,32 +338,32 @@ mod tests {
         connections[0].end_request();
         connections[1].begin_request();
         advance(SECOND).await;
-        connections.push(enter(&table).await);
-        assert_eq!(evicted(&connections), [false, false, true, false]);
-        connections.push(enter(&table).await);
-        assert_eq!(evicted(&connections), [true, false, false, false, false]);
+        connections.push(register_connection(&table).await);
+        assert_eq!(eviction_flags(&connections), [false, false, true, false]);
+        connections.push(register_connection(&table).await);
+        assert_eq!(eviction_flags(&connections), [true, false, false, false, false]);
         assert!(connections.iter().all(|slot| !slot.is_spare));
         // The others have only just come, or are busy.
-        connections.push(enter(&table).await);
+        connections.push(register_connection(&table).await);
         assert!(connections[5].is_spare);
-        assert_eq!(evicted(&connections), [false; 6]);
+        assert_eq!(eviction_flags(&connections), [false; 6]);
         advance(SECOND).await;
-        connections.push(enter(&table).await);
-        assert_eq!(evicted(&connections), [false, false, false, true, false, false, false]);
+        connections.push(register_connection(&table).await);
+        assert_eq!(eviction_flags(&connections), [false, false, false, true, false, false, false]);
         drop(connections);
-        assert!(!enter(&table).await.is_spare);
+        assert!(!register_connection(&table).await.is_spare);
         assert!(table.index().by_idle_since.is_empty(), "nobody is remembered");
     }
 
     #[tokio::test(start_paused = true)]
     async fn waiting_client_gets_an_idle_clients_slot() {
-        let table = small();
+        let table = three_client_table();
         let mut connections = Vec::new();
         for _ in 0..SPARE_CONNECTIONS + 3 {
-            connections.push(enter(&table).await);
+            connections.push(register_connection(&table).await);
         }
-        let (next, ()) = tokio::join!(enter(&table), async {
-            connections[0].evicted().await;
+        let (next, ()) = tokio::join!(register_connection(&table), async {
+            connections[0].wait_for_eviction().await;
             connections.remove(0);
         });
         assert!(!next.is_spare, "others are idle, too");
@@ -384,25 +371,27 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn port_that_rejects_has_no_spare_slots_and_evicts_nobody() {
-        let table = ConnectionTable::new(Some(2), &Memory::new(None), WhenFull::Reject(b"full"));
-        let connections = [enter(&table).await, enter(&table).await];
+        let table =
+            ConnectionTable::new(Some(2), &ClientMemoryPools::new(None), ConnectionLimitPolicy::Reject(b"full"));
+        let connections = [register_connection(&table).await, register_connection(&table).await];
         advance(2 * IDLE_MIN).await;
-        assert!(table.try_permit().is_none() && !table.evict_idle());
+        assert!(table.try_acquire_permit().is_none() && !table.evict_idle());
         assert!(connections.iter().all(|slot| !slot.is_spare));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_stalled_readers_are_cut_off() {
-        let table = small();
-        let connections = [enter(&table).await, enter(&table).await, enter(&table).await];
+    async fn only_stalled_readers_are_disconnected() {
+        let table = three_client_table();
+        let connections =
+            [register_connection(&table).await, register_connection(&table).await, register_connection(&table).await];
         for slot in &connections {
             slot.begin_large_response(15 << 20);
             advance(4 * SECOND).await;
         }
-        assert_eq!(evicted(&connections), [false; 3], "nobody was slow when there was too much");
+        assert_eq!(eviction_flags(&connections), [false; 3], "nobody was slow when there was too much");
         connections[2].begin_large_response(15 << 20);
-        assert_eq!(evicted(&connections), [true, false, false]);
-        assert!(connections[0].is_cut());
+        assert_eq!(eviction_flags(&connections), [true, false, false]);
+        assert!(connections[0].is_aborted());
         connections.iter().for_each(|slot| slot.end_large_response());
         assert_eq!(table.unsent_bytes.load(Relaxed), 0);
     }

@@ -28,35 +28,34 @@ pub(crate) enum ShutdownPhase {
 
 /// Signals that waiting requests should respond at once.
 #[derive(Clone, Debug)]
-pub(crate) struct Draining {
+pub(crate) struct DrainSignal {
     phase: watch::Receiver<ShutdownPhase>,
     reader: Option<SharedReader>,
 }
 
 impl ShutdownPhase {
     /// Waits until the listener reaches this phase.
-    pub(crate) async fn reached(self, phase: &mut watch::Receiver<Self>) {
+    pub(crate) async fn wait_until_reached(self, phase: &mut watch::Receiver<Self>) {
         // An error means that the listener is gone, which counts too.
         drop(phase.wait_for(|phase| self <= *phase).await);
     }
 }
 
-impl Draining {
+impl DrainSignal {
     /// Fires when the listener drains or, given a reader, when the client half-closes.
     pub(crate) fn new(phase: watch::Receiver<ShutdownPhase>, reader: Option<SharedReader>) -> Self {
         Self { phase, reader }
     }
 
-    /// Waits until then.
-    pub(crate) async fn begun(&mut self) {
+    pub(crate) async fn wait(&mut self) {
         let client_ended = async {
             match &self.reader {
-                Some(reader) => reader.ended().await,
+                Some(reader) => reader.wait_for_eof().await,
                 None => pending().await,
             }
         };
         tokio::select! {
-            () = ShutdownPhase::Draining.reached(&mut self.phase) => {}
+            () = ShutdownPhase::Draining.wait_until_reached(&mut self.phase) => {}
             () = client_ended => {}
         }
     }

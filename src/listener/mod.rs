@@ -18,13 +18,13 @@ mod socket;
 
 pub(crate) use accept::{AcceptedSocket, ClientListener, ClientProtocol};
 pub(crate) use budget::{
-    MemoryBudget, Reservation, SMALL_BYTES, STALL_CHECK_INTERVAL, StallAllowance,
+    ClientMemoryBudget, MemoryReservation, SMALL_BYTES, STALL_CHECK_INTERVAL, SlowClientTimeBudget,
 };
 pub(crate) use connections::{
-    CONNECTIONS_MAX, ConnectionSlot, ConnectionState, ConnectionTable, SPARE_CONNECTIONS, WhenFull,
+    CONNECTIONS_MAX, ConnectionLimitPolicy, ConnectionSlot, ConnectionState, ConnectionTable, SPARE_CONNECTIONS,
 };
-pub(crate) use draining::{Draining, ShutdownPhase};
-pub(crate) use responses::{ResponseBudget, ResponseShare};
+pub(crate) use draining::{DrainSignal, ShutdownPhase};
+pub(crate) use responses::{ResponseBudget, ResponseReservation};
 pub(crate) use socket::{
-    READ_BYTES, SharedReader, TimedWriter, WRITE_TIMEOUT, linger, read_through_scratch,
+    READ_BYTES, SharedReader, TimeoutWriter, WRITE_TIMEOUT, drain_before_close, read_via_shared_buffer,
 };

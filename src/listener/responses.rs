@@ -16,17 +16,17 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
 use super::connections::{ConnectionTable, UNSENT_BYTES_MAX};
-use crate::memory::Memory;
+use crate::memory::ClientMemoryPools;
 
 /// Large responses get 1/N of `memory_limit`, and room for the largest one in any case.
-const LIMIT_PART: u64 = 8;
+const MEMORY_LIMIT_DIVISOR: u64 = 8;
 const BUDGET_BYTES_MIN: usize = 16 << 20;
 /// Beyond this, multi-key responses carry only one value.
-const MANY_BYTES_MAX: usize = 128 << 20;
+const MULTI_KEY_BYTES_MAX: usize = 128 << 20;
 /// Pause between checks for room.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// One page may use 1/N of what is left of [`UNSENT_BYTES_MAX`].
-const PAGE_PART: usize = 4;
+const PAGE_DIVISOR: usize = 4;
 /// Bytes that a page may always have.
 const PAGE_BYTES_MIN: usize = 64 << 10;
 
@@ -41,39 +41,39 @@ pub(crate) struct ResponseBudget {
 
 /// Memory reserved for a response being built, released on drop.
 #[derive(Debug)]
-pub(crate) struct ResponseShare {
+pub(crate) struct ResponseReservation {
     budget: Arc<ResponseBudget>,
     bytes: AtomicUsize,
 }
 
 impl ResponseBudget {
-    pub(crate) fn new(connections: Arc<ConnectionTable>, memory: &Memory) -> Arc<Self> {
-        let share = memory.limit_bytes.and_then(|limit| usize::try_from(limit / LIMIT_PART).ok());
+    pub(crate) fn new(connections: Arc<ConnectionTable>, memory: &ClientMemoryPools) -> Arc<Self> {
+        let share = memory.limit_bytes.and_then(|limit| usize::try_from(limit / MEMORY_LIMIT_DIVISOR).ok());
         let bytes_max = share.unwrap_or(usize::MAX).max(BUDGET_BYTES_MIN);
         Arc::new(Self { connections, bytes_max, queue: Mutex::default() })
     }
 
     /// Reserves memory for the next page: a fraction of what is left.
-    pub(crate) fn page(self: &Arc<Self>) -> ResponseShare {
+    pub(crate) fn reserve_page(self: &Arc<Self>) -> ResponseReservation {
         let left = UNSENT_BYTES_MAX.saturating_sub(self.held_bytes());
-        let share = self.values();
-        share.take((left / PAGE_PART).clamp(PAGE_BYTES_MIN, limits::PAGE_BYTES_MAX));
+        let share = self.reserve_values();
+        share.try_reserve((left / PAGE_DIVISOR).clamp(PAGE_BYTES_MIN, limits::PAGE_BYTES_MAX));
         share
     }
 
     /// Returns a reservation that grows value by value.
-    pub(crate) fn values(self: &Arc<Self>) -> ResponseShare {
-        ResponseShare { budget: Arc::clone(self), bytes: AtomicUsize::new(0) }
+    pub(crate) fn reserve_values(self: &Arc<Self>) -> ResponseReservation {
+        ResponseReservation { budget: Arc::clone(self), bytes: AtomicUsize::new(0) }
     }
 
-    pub(crate) fn has_room_for(&self, bytes: usize) -> bool {
-        self.excess_with(bytes) == 0
+    pub(crate) fn has_capacity_for(&self, bytes: usize) -> bool {
+        self.excess_bytes_after(bytes) == 0
     }
 
     /// Waits for room, disconnecting stalled clients. Later callers wait until the guard is dropped.
-    pub(crate) async fn wait_for_room(&self, bytes: usize) -> MutexGuard<'_, ()> {
+    pub(crate) async fn wait_for_capacity(&self, bytes: usize) -> MutexGuard<'_, ()> {
         let first = self.queue.lock().await;
-        while let excess @ 1.. = self.excess_with(bytes) {
+        while let excess @ 1.. = self.excess_bytes_after(bytes) {
             self.connections.disconnect_stalled(excess);
             sleep(POLL_INTERVAL).await;
         }
@@ -81,7 +81,7 @@ impl ResponseBudget {
     }
 
     /// Returns by how much one more response would exceed the budget. A single one never does.
-    fn excess_with(&self, bytes: usize) -> usize {
+    fn excess_bytes_after(&self, bytes: usize) -> usize {
         let held = self.held_bytes();
         held.saturating_add(bytes).saturating_sub(self.bytes_max).min(held)
     }
@@ -91,15 +91,15 @@ impl ResponseBudget {
     }
 }
 
-impl ResponseShare {
+impl ResponseReservation {
     pub(crate) fn bytes(&self) -> u32 {
         u32::try_from(self.bytes.load(Relaxed)).expect("a few MiB")
     }
 
     /// Reserves memory for a value. The first always succeeds.
-    pub(crate) fn take(&self, bytes: usize) -> bool {
+    pub(crate) fn try_reserve(&self, bytes: usize) -> bool {
         let is_first = self.bytes.load(Relaxed) == 0;
-        let bytes_max = MANY_BYTES_MAX.min(self.budget.bytes_max);
+        let bytes_max = MULTI_KEY_BYTES_MAX.min(self.budget.bytes_max);
         if !is_first && bytes_max < self.budget.held_bytes() + bytes {
             return false;
         }
@@ -109,7 +109,7 @@ impl ResponseShare {
     }
 }
 
-impl Drop for ResponseShare {
+impl Drop for ResponseReservation {
     fn drop(&mut self) {
         self.budget.connections.unsent_bytes.fetch_sub(self.bytes.load(Relaxed), Relaxed);
     }
@@ -118,34 +118,33 @@ impl Drop for ResponseShare {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::listener::WhenFull;
+    use crate::listener::ConnectionLimitPolicy;
 
-    fn unlimited() -> Arc<ResponseBudget> {
-        let memory = &Memory::new(None);
-        ResponseBudget::new(ConnectionTable::new(None, memory, WhenFull::EvictIdle), memory)
+    fn unlimited_budget() -> Arc<ResponseBudget> {
+        let memory = &ClientMemoryPools::new(None);
+        ResponseBudget::new(ConnectionTable::new(None, memory, ConnectionLimitPolicy::EvictIdle), memory)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pages_get_shorter_while_answers_wait() {
-        let budget = unlimited();
-        let pages: Vec<_> = (0..1_000).map(|_| budget.page()).collect();
+    async fn pages_shrink_while_responses_are_unsent() {
+        let budget = unlimited_budget();
+        let pages: Vec<_> = (0..1_000).map(|_| budget.reserve_page()).collect();
         let bytes: Vec<_> = pages.iter().map(|page| page.bytes() as usize).collect();
         assert_eq!((bytes[0], bytes[999]), (limits::PAGE_BYTES_MAX, PAGE_BYTES_MIN));
         assert!(bytes.is_sorted_by(|one, next| next <= one));
         assert!(bytes[..40].iter().sum::<usize>() < UNSENT_BYTES_MAX + 40 * PAGE_BYTES_MIN);
         drop(pages);
-        assert_eq!(budget.page().bytes() as usize, limits::PAGE_BYTES_MAX);
+        assert_eq!(budget.reserve_page().bytes() as usize, limits::PAGE_BYTES_MAX);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn answers_about_many_keys_share_memory_with_one_value_each() {
-        let budget = unlimited();
-        let answers: Vec<_> = (0..40).map(|_| budget.values()).collect();
-        let taken: Vec<_> =
-            answers.iter().map(|it| (0..15).filter(|_| it.take(1 << 20)).count()).collect();
+    async fn multi_key_responses_get_at_least_one_value_when_memory_is_short() {
+        let budget = unlimited_budget();
+        let responses: Vec<_> = (0..40).map(|_| budget.reserve_values()).collect();
+        let taken: Vec<_> = responses.iter().map(|it| (0..15).filter(|_| it.try_reserve(1 << 20)).count()).collect();
         assert_eq!(taken[..9], [15, 15, 15, 15, 15, 15, 15, 15, 8]);
         assert!(taken[9..].iter().all(|values| *values == 1), "{taken:?}");
-        drop(answers);
+        drop(responses);
         assert_eq!(budget.held_bytes(), 0);
     }
 }

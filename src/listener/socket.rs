@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
-use crate::tls::ReadHalf;
+use crate::tls::MaybeTlsReadHalf;
 
 /// How long a client may read nothing of what it is sent. Otherwise one that requests large values
 /// and never reads them would pin its connection and the value for ever.
@@ -23,16 +23,16 @@ const LINGER_IDLE_MAX: Duration = Duration::from_secs(1);
 
 thread_local! {
     /// The shared read buffer, so that an idle connection needs none of its own.
-    static SCRATCH: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into());
+    static READ_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into());
 }
 
 /// Reads into the shared buffer and passes the bytes to `take`. Returns their count.
-pub(crate) async fn read_through_scratch(
+pub(crate) async fn read_via_shared_buffer(
     stream: &mut (impl AsyncRead + Unpin),
     mut take: impl FnMut(&[u8]),
 ) -> io::Result<usize> {
     poll_fn(|context| {
-        SCRATCH.with_borrow_mut(|scratch| {
+        READ_BUFFER.with_borrow_mut(|scratch| {
             let mut read = ReadBuf::new(scratch);
             ready!(Pin::new(&mut *stream).poll_read(context, &mut read))?;
             take(read.filled());
@@ -44,9 +44,9 @@ pub(crate) async fn read_through_scratch(
 
 /// Discards input until the client closes or pauses, for at most so many reads. Closing a socket
 /// with unread bytes resets it, which can destroy the last response (RFC 9112, section 9.6).
-pub(crate) async fn linger(stream: &mut (impl AsyncRead + Unpin), reads_max: u64) {
+pub(crate) async fn drain_before_close(stream: &mut (impl AsyncRead + Unpin), reads_max: u64) {
     for _ in 0..reads_max {
-        let read = timeout(LINGER_IDLE_MAX, read_through_scratch(stream, |_| {})).await;
+        let read = timeout(LINGER_IDLE_MAX, read_via_shared_buffer(stream, |_| {})).await;
         if !matches!(read, Ok(Ok(1..))) {
             return;
         }
@@ -55,7 +55,7 @@ pub(crate) async fn linger(stream: &mut (impl AsyncRead + Unpin), reads_max: u64
 
 /// The write half: a write fails if it stalls for [`WRITE_TIMEOUT`].
 #[derive(Debug)]
-pub(crate) struct TimedWriter<W> {
+pub(crate) struct TimeoutWriter<W> {
     stream: W,
     /// Runs while a write is stalled.
     stalled: Pin<Box<Sleep>>,
@@ -64,19 +64,15 @@ pub(crate) struct TimedWriter<W> {
 
 /// The read half, shared by its clones.
 #[derive(Clone, Debug)]
-pub(crate) struct SharedReader(Arc<Mutex<ReadHalf>>);
+pub(crate) struct SharedReader(Arc<Mutex<MaybeTlsReadHalf>>);
 
-impl<W> TimedWriter<W> {
+impl<W> TimeoutWriter<W> {
     pub(crate) fn new(stream: W) -> Self {
         Self { stream, stalled: Box::pin(sleep(WRITE_TIMEOUT)), is_stalled: false }
     }
 
     /// Passes on the result of a write, or fails if it stalled for too long.
-    fn bounded<T>(
-        &mut self,
-        polled: Poll<io::Result<T>>,
-        context: &mut Context<'_>,
-    ) -> Poll<io::Result<T>> {
+    fn apply_timeout<T>(&mut self, polled: Poll<io::Result<T>>, context: &mut Context<'_>) -> Poll<io::Result<T>> {
         if polled.is_ready() {
             self.is_stalled = false;
             return polled;
@@ -90,14 +86,10 @@ impl<W> TimedWriter<W> {
     }
 }
 
-impl<W: AsyncWrite + Unpin> AsyncWrite for TimedWriter<W> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
+impl<W: AsyncWrite + Unpin> AsyncWrite for TimeoutWriter<W> {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.bounded(polled, context)
+        self.apply_timeout(polled, context)
     }
 
     fn poll_write_vectored(
@@ -106,7 +98,7 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for TimedWriter<W> {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
-        self.bounded(polled, context)
+        self.apply_timeout(polled, context)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -115,28 +107,28 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for TimedWriter<W> {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_flush(context);
-        self.bounded(polled, context)
+        self.apply_timeout(polled, context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_shutdown(context);
-        self.bounded(polled, context)
+        self.apply_timeout(polled, context)
     }
 }
 
 impl SharedReader {
-    pub(crate) fn new(stream: ReadHalf) -> Self {
+    pub(crate) fn new(stream: MaybeTlsReadHalf) -> Self {
         Self(Arc::new(Mutex::new(stream)))
     }
 
-    fn stream(&self) -> MutexGuard<'_, ReadHalf> {
+    fn lock(&self) -> MutexGuard<'_, MaybeTlsReadHalf> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits until the client half-closes or disconnects. Unread input hides that.
-    pub(crate) async fn ended(&self) {
+    pub(crate) async fn wait_for_eof(&self) {
         poll_fn(|context| {
-            match ready!(self.stream().poll_peek(context)) {
+            match ready!(self.lock().poll_peek(context)) {
                 Ok(false) | Err(_) => Poll::Ready(()),
                 // The task that reads it gets the next wake-up.
                 Ok(true) => Poll::Pending,
@@ -147,12 +139,8 @@ impl SharedReader {
 }
 
 impl AsyncRead for SharedReader {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.stream()).poll_read(context, buffer)
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.lock()).poll_read(context, buffer)
     }
 }
 
@@ -163,9 +151,9 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_takes_nothing_is_given_up() {
+    async fn a_client_that_reads_nothing_times_out() {
         let (near, _far) = tokio::io::duplex(64);
-        let mut stream = TimedWriter::new(near);
+        let mut stream = TimeoutWriter::new(near);
         let started = Instant::now();
         let error = stream.write_all(&[0; 1_000]).await.expect_err("nobody reads");
         assert_eq!(error.kind(), ErrorKind::TimedOut);
@@ -182,7 +170,7 @@ mod tests {
                 taken += tokio::io::AsyncReadExt::read(&mut far, &mut [0; 64]).await.expect("open");
             }
         };
-        let mut stream = TimedWriter::new(near);
+        let mut stream = TimeoutWriter::new(near);
         let (written, ()) = tokio::join!(stream.write_all(&[0; 1_000]), reader);
         written.expect("it moved every 20 seconds");
     }
@@ -204,7 +192,7 @@ mod tests {
                 Some(far).filter(|_| !closes)
             };
             let started = Instant::now();
-            let heard = async move { linger(&mut near, 61).await };
+            let heard = async move { drain_before_close(&mut near, 61).await };
             let took = async {
                 heard.await;
                 started.elapsed().as_millis() / 100

@@ -6,72 +6,71 @@
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{ShardId, Slot};
-use steadfast_raft::node::api::{Consistency, Refusal, RequestError};
+use steadfast_raft::node::api::{ReadConsistency, RequestError, RequestRefusal};
 use steadfast_raft::service::Node;
-use steadfast_state::entry::call::{Call, Output};
+use steadfast_state::entry::call::{CallReply, RedisCall};
 use steadfast_state::limit;
 use tokio::time::Instant;
 
-use super::clients::Client;
-use super::port::Port;
-use super::split::concatenate;
+use super::clients::RedisClientInfo;
+use super::port::RedisPortState;
+use super::split::concatenate_replies;
 
 /// Bytes of calls at which a batch is full.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// A command, or one slot's part of a command, that is still to be executed.
 #[derive(Debug)]
-pub(super) struct Pending {
+pub(super) struct PipelinedCall {
     /// The position of its result in the pipeline.
-    pub(super) place: usize,
+    pub(super) position: usize,
     pub(super) slot: Slot,
     pub(super) writes: bool,
-    call: Call,
+    call: RedisCall,
     /// Further calls, if it has too many keys for one. They are atomic with the first.
-    overflow: Vec<Call>,
+    overflow: Vec<RedisCall>,
 }
 
-/// The client that sent the commands.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sender<'a> {
-    pub(super) client: &'a Client,
+pub(super) struct BatchSender<'a> {
+    pub(super) client: &'a RedisClientInfo,
     /// The node, acting for its user.
     pub(super) node: &'a Node,
-    pub(super) consistency: Consistency,
+    pub(super) consistency: ReadConsistency,
 }
 
 /// Commands for one shard, in order.
 #[derive(Debug)]
-pub(super) struct Batch {
+pub(super) struct ShardBatch {
     /// `None`: the slot map is not known yet.
     pub(super) shard: Option<ShardId>,
-    pub(super) commands: Vec<Pending>,
+    pub(super) commands: Vec<PipelinedCall>,
     bytes: usize,
-    /// Whether it has turned a command away, which all later ones must follow.
+    /// Whether it has rejected a command, and so rejects all later ones.
     is_closed: bool,
 }
 
 /// What a batch of writes may hold.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct WriteBounds {
+pub(super) struct WriteBatchLimits {
     pub(super) commands_max: usize,
     /// Whether reads may go between its writes. They must not while an exceeded limit cannot undo the batch.
     pub(super) takes_reads: bool,
 }
 
 #[derive(Debug)]
-pub(super) enum Outcome {
+pub(super) enum ShardBatchOutcome {
     /// The outputs of its commands; for reads, of as many as fitted.
-    Answered(Vec<Output>),
+    Replies(Vec<CallReply>),
     /// Nothing was applied, but batches of up to this many of its commands may succeed.
     TooLarge(usize),
     Failed(RequestError),
 }
 
-impl Pending {
-    pub(super) fn new(place: usize, call: Call, overflow: Vec<Call>) -> Self {
+impl PipelinedCall {
+    pub(super) fn new(position: usize, call: RedisCall, overflow: Vec<RedisCall>) -> Self {
         let slot = call.slot().expect("it was checked to name a key");
-        Self { place, slot, writes: call.writes(), call, overflow }
+        Self { position, slot, writes: call.is_write(), call, overflow }
     }
 
     pub(super) fn reply_bytes_max(&self) -> usize {
@@ -79,19 +78,19 @@ impl Pending {
     }
 }
 
-impl Batch {
+impl ShardBatch {
     pub(super) fn new(shard: Option<ShardId>) -> Self {
         Self { shard, commands: Vec::new(), bytes: 0, is_closed: false }
     }
 
-    pub(super) fn writes(&self) -> bool {
+    pub(super) fn has_writes(&self) -> bool {
         self.commands.first().is_some_and(|first| first.writes)
     }
 
     /// Adds the shard's next command, or hands it back.
-    pub(super) fn push(&mut self, next: Pending, bounds: WriteBounds) -> Option<Pending> {
-        self.bytes += next.call.bytes();
-        self.is_closed = self.is_closed || !self.can_take(&next, bounds);
+    pub(super) fn push(&mut self, next: PipelinedCall, bounds: WriteBatchLimits) -> Option<PipelinedCall> {
+        self.bytes += next.call.encoded_bytes();
+        self.is_closed = self.is_closed || !self.can_accept(&next, bounds);
         if self.is_closed {
             return Some(next);
         }
@@ -99,7 +98,7 @@ impl Batch {
         None
     }
 
-    fn can_take(&self, next: &Pending, bounds: WriteBounds) -> bool {
+    fn can_accept(&self, next: &PipelinedCall, bounds: WriteBatchLimits) -> bool {
         let Some(first) = self.commands.first() else { return true };
         let fits_kind = if first.writes {
             self.commands.len() < bounds.commands_max
@@ -116,49 +115,48 @@ impl Batch {
     }
 
     /// Removes the reads after its last write: they need not be logged.
-    pub(super) fn take_trailing_reads(&mut self) -> Vec<Pending> {
+    pub(super) fn take_trailing_reads(&mut self) -> Vec<PipelinedCall> {
         let last_write = self.commands.iter().rposition(|command| command.writes);
         last_write.map_or_else(Vec::new, |at| self.commands.split_off(at + 1))
     }
 
-    pub(super) async fn execute(mut self, port: &Port, sender: Sender<'_>) -> (Self, Outcome) {
-        let Sender { client, node, consistency } = sender;
+    pub(super) async fn execute(mut self, port: &RedisPortState, sender: BatchSender<'_>) -> (Self, ShardBatchOutcome) {
+        let BatchSender { client, node, consistency } = sender;
         let has_overflow = !self.commands[0].overflow.is_empty();
-        let is_logged = self.writes() || has_overflow;
+        let is_logged = self.has_writes() || has_overflow;
         // They are lent, and put back below.
-        let lend = |it: &mut Pending| Call { words: std::mem::take(&mut it.call.words), ..it.call };
+        let lend = |it: &mut PipelinedCall| RedisCall { args: std::mem::take(&mut it.call.args), ..it.call };
         let mut calls: Vec<_> = self.commands.iter_mut().map(lend).collect();
         calls.extend(self.commands[0].overflow.iter().cloned());
         let (write, read) = (limits::WRITE_TIMEOUT_DEFAULT, limits::READ_TIMEOUT_DEFAULT);
         let started = Instant::now();
         let deadline = started + if is_logged { write } else { read };
-        let shares_limits =
-            is_logged && 1 < calls.len() && calls.iter().any(|it| 0 < it.reply_bytes_max());
+        let shares_limits = is_logged && 1 < calls.len() && calls.iter().any(|it| 0 < it.reply_bytes_max());
         let result = if has_overflow || shares_limits {
-            let outputs = Box::pin(node.transact(Vec::new(), calls.clone(), deadline)).await;
+            let outputs = Box::pin(node.exec_transaction(Vec::new(), calls.clone(), deadline)).await;
             outputs.map(|outputs| outputs.expect("it watches no keys"))
         } else {
-            node.run(&mut calls, consistency, deadline).await.map(|response| response.body)
+            node.run_calls(&mut calls, consistency, deadline).await.map(|response| response.body)
         };
         let count = self.commands.len();
         let outcome = match result {
-            Ok(outputs) => match limit::aborted(&outputs) {
-                None if has_overflow => Outcome::Answered(vec![concatenate(outputs)]),
-                None => Outcome::Answered(outputs),
-                Some(why) if has_overflow => Outcome::Answered(vec![why.into_cause().into()]),
+            Ok(outputs) => match limit::find_abort_error(&outputs) {
+                None if has_overflow => ShardBatchOutcome::Replies(vec![concatenate_replies(outputs)]),
+                None => ShardBatchOutcome::Replies(outputs),
+                Some(why) if has_overflow => ShardBatchOutcome::Replies(vec![why.into_cause().into()]),
                 // Each attempt may run a script until its time is up.
-                Some(_) if calls.iter().any(|it| it.script().is_some()) => Outcome::TooLarge(1),
-                Some(_) => Outcome::TooLarge(count.div_ceil(4)),
+                Some(_) if calls.iter().any(|it| it.as_script().is_some()) => ShardBatchOutcome::TooLarge(1),
+                Some(_) => ShardBatchOutcome::TooLarge(count.div_ceil(4)),
             },
-            Err(error) if is_logged && 1 < count && depends_on_commands(&error) => {
-                Outcome::TooLarge(count.div_ceil(4))
+            Err(error) if is_logged && 1 < count && is_caused_by_commands(&error) => {
+                ShardBatchOutcome::TooLarge(count.div_ceil(4))
             }
-            Err(error) => Outcome::Failed(error),
+            Err(error) => ShardBatchOutcome::Failed(error),
         };
         match &outcome {
-            Outcome::Answered(outputs) => port.took(&calls, outputs, client, started.elapsed()),
-            Outcome::Failed(_) => port.took(&calls, &[], client, started.elapsed()),
-            Outcome::TooLarge(_) => {}
+            ShardBatchOutcome::Replies(outputs) => port.record_calls(&calls, outputs, client, started.elapsed()),
+            ShardBatchOutcome::Failed(_) => port.record_calls(&calls, &[], client, started.elapsed()),
+            ShardBatchOutcome::TooLarge(_) => {}
         }
         self.commands.iter_mut().zip(calls).for_each(|(command, call)| command.call = call);
         (self, outcome)
@@ -166,15 +164,15 @@ impl Batch {
 }
 
 /// Whether an error is about the commands that were sent, rather than the shard's availability.
-pub(super) fn depends_on_commands(error: &RequestError) -> bool {
+pub(super) fn is_caused_by_commands(error: &RequestError) -> bool {
     matches!(
         error,
         RequestError::NotApplied(
-            Refusal::Forbidden { .. }
-                | Refusal::OverLimit(_)
-                | Refusal::DiskFull { .. }
-                | Refusal::MemoryFull { .. }
-                | Refusal::KeyFull { .. }
+            RequestRefusal::Forbidden { .. }
+                | RequestRefusal::OverLimit(_)
+                | RequestRefusal::DiskFull { .. }
+                | RequestRefusal::MemoryFull { .. }
+                | RequestRefusal::KeyFull { .. }
         )
     )
 }

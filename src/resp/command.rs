@@ -1,30 +1,30 @@
 //! How a connection command is declared, and what follows from that: its permission, its audit record, its errors.
 //!
-//! The declarations are in [`super::commands`].
+//! The declarations are in [`super::parse_command_rule_edit`].
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use steadfast_raft::service::pubsub::Interest;
+use steadfast_raft::service::pubsub::SubscriptionKind;
 use steadfast_state::commands::args::{
-    ECHOED_BYTES_MAX, SYNTAX_ERROR, echoed, wrong_arity, wrong_number_for,
+    ECHOED_BYTES_MAX, SYNTAX_ERROR, subcommand_arity_error, truncate_for_error, wrong_arity_error,
 };
-use steadfast_state::commands::pattern::literal_prefix;
-use steadfast_state::commands::{Keys, OPERATIONS, Operation};
-use steadfast_state::entry::access::Rights;
-use steadfast_state::entry::call::Output;
+use steadfast_state::commands::glob::literal_prefix;
+use steadfast_state::commands::{CommandSpec, KeySpec, OPERATIONS};
+use steadfast_state::entry::access::UserRights;
+use steadfast_state::entry::call::CallReply;
 use steadfast_state::failure::Failure;
-use steadfast_state::permissions::{Category, Denied, Need, Permission};
+use steadfast_state::permissions::{AccessDenied, AclCategory, CommandPermission, RequiredAccess};
 
-use super::port::Port;
-use super::reply::{is_refusal, too_many_for};
-use super::session::Session;
-use super::subscriptions::Change;
+use super::port::RedisPortState;
+use super::reply::{is_definitely_not_applied, too_many_args_error};
+use super::session::RedisSession;
+use super::subscriptions::SubscriptionCommand;
 
 /// The end of a range of argument counts that has no bound.
-pub(super) const MANY: usize = usize::MAX;
+pub(super) const UNLIMITED_ARGS: usize = usize::MAX;
 
 /// A command that a connection handles itself, unlike the operations on keys.
 #[derive(Debug)]
@@ -34,17 +34,17 @@ pub(super) struct ConnectionCommand {
     pub(super) summary: &'static str,
     /// How many arguments its handler takes.
     pub(super) arity: RangeInclusive<usize>,
-    pub(super) access: (Category, Need),
+    pub(super) access: (AclCategory, RequiredAccess),
     pub(super) flags: &'static [CommandFlag],
     /// It runs unless the first argument is one of `subcommands`.
-    pub(super) handler: CommandHandler,
+    pub(super) handler: ConnectionCommandHandler,
     pub(super) subcommands: &'static [Subcommand],
     /// The arguments that cluster clients route by: keys and shard channels.
-    pub(super) keys: Keys,
+    pub(super) keys: KeySpec,
     /// The memory to reserve for its reply; 0 if that is short.
-    pub(super) reply_bytes_max: fn(&Session) -> usize,
+    pub(super) reply_bytes_max: fn(&RedisSession) -> usize,
     /// What it answers instead in RESP2's subscriber mode.
-    pub(super) subscriber_reply: Option<fn(&[Bytes]) -> Output>,
+    pub(super) subscriber_reply: Option<fn(&[Bytes]) -> CallReply>,
 }
 
 /// Its name, how many arguments follow that, its flags and its handler.
@@ -53,20 +53,20 @@ pub(super) struct Subcommand(
     pub(super) &'static str,
     pub(super) RangeInclusive<usize>,
     pub(super) &'static [CommandFlag],
-    pub(super) CommandHandler,
+    pub(super) ConnectionCommandHandler,
 );
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CommandFlag {
     /// It runs in subscriber mode too.
-    AnyMode,
+    AllowedWhileSubscribed,
     /// It runs at once inside `MULTI`.
-    Immediate,
+    ImmediateInMulti,
     /// Inside `MULTI` it is queued to run after the operations: it neither changes nor returns keys. A command with
     /// neither flag cannot be part of a transaction.
-    Deferred,
+    DeferredInMulti,
     /// It runs a transaction: it may write, and its nil is a missing array.
-    Executes,
+    RunsTransaction,
     /// It sends a message to the channel that is its first argument.
     Publishes,
     /// Its arguments are keys that guard the next transaction.
@@ -81,24 +81,24 @@ pub(super) enum CommandFlag {
     Audit(&'static str),
 }
 
-pub(super) type HandlerResult = Result<Output, Failure>;
+pub(super) type HandlerResult = Result<CallReply, Failure>;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum CommandHandler {
-    Now(fn(Invocation<'_>) -> HandlerResult),
-    Async(fn(Invocation<'_>) -> BoxFuture<'_, HandlerResult>),
+pub(super) enum ConnectionCommandHandler {
+    Immediate(fn(CommandInvocation<'_>) -> HandlerResult),
+    Async(fn(CommandInvocation<'_>) -> BoxFuture<'_, HandlerResult>),
     /// It replies once for each name, so it writes to the socket itself.
-    Subscription(Change),
+    Subscription(SubscriptionCommand),
 }
 
 /// What a handler is called with.
 #[derive(Debug)]
-pub(super) struct Invocation<'a> {
-    pub(super) session: &'a mut Session,
+pub(super) struct CommandInvocation<'a> {
+    pub(super) session: &'a mut RedisSession,
     pub(super) table: CommandTable,
     pub(super) command: &'static ConnectionCommand,
     /// All that the client sent.
-    pub(super) words: &'a [Bytes],
+    pub(super) argv: &'a [Bytes],
     /// What follows the name of the command or subcommand: as many as its arity allows.
     pub(super) args: &'a [Bytes],
 }
@@ -107,17 +107,17 @@ pub(super) struct Invocation<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CommandTable(pub(super) &'static [ConnectionCommand]);
 
-pub(super) fn is_word(word: &[u8], name: &str) -> bool {
-    word.eq_ignore_ascii_case(name.as_bytes())
+pub(super) fn is_keyword(arg: &[u8], name: &str) -> bool {
+    arg.eq_ignore_ascii_case(name.as_bytes())
 }
 
 /// Begins a declaration.
-pub(super) const fn command(
+pub(super) const fn declare_command(
     name: &'static str,
     arity: RangeInclusive<usize>,
-    access: (Category, Need),
+    access: (AclCategory, RequiredAccess),
     flags: &'static [CommandFlag],
-    handler: CommandHandler,
+    handler: ConnectionCommandHandler,
 ) -> ConnectionCommand {
     ConnectionCommand {
         name,
@@ -128,7 +128,7 @@ pub(super) const fn command(
         flags,
         handler,
         subcommands: &[],
-        keys: Keys::NONE,
+        keys: KeySpec::NONE,
         reply_bytes_max: |_| 0,
         subscriber_reply: None,
     }
@@ -143,25 +143,25 @@ impl ConnectionCommand {
         Self { subcommands, ..self }
     }
 
-    pub(super) const fn keys(self, keys: Keys) -> Self {
+    pub(super) const fn key_spec(self, keys: KeySpec) -> Self {
         Self { keys, ..self }
     }
 
-    pub(super) const fn reply_bytes_max(self, reply_bytes_max: fn(&Session) -> usize) -> Self {
+    pub(super) const fn reply_bytes_max(self, reply_bytes_max: fn(&RedisSession) -> usize) -> Self {
         Self { reply_bytes_max, ..self }
     }
 
-    pub(super) const fn subscriber_reply(self, reply: fn(&[Bytes]) -> Output) -> Self {
+    pub(super) const fn subscriber_reply(self, reply: fn(&[Bytes]) -> CallReply) -> Self {
         Self { subscriber_reply: Some(reply), ..self }
     }
 
-    pub(super) fn has(&self, flag: CommandFlag) -> bool {
+    pub(super) fn has_flag(&self, flag: CommandFlag) -> bool {
         self.flags.contains(&flag)
     }
 
     /// Whether these are as many words as it takes, its name included.
-    pub(super) fn accepts(&self, words: &[Bytes]) -> bool {
-        self.arity.contains(&(words.len() - 1))
+    pub(super) fn accepts_arg_count(&self, args: &[Bytes]) -> bool {
+        self.arity.contains(&(args.len() - 1))
     }
 
     /// Returns the alternatives that its synopsis begins with.
@@ -170,7 +170,7 @@ impl ConnectionCommand {
     }
 
     fn subcommand(&self, name: &[u8]) -> Option<&'static Subcommand> {
-        self.subcommands.iter().find(|it| is_word(name, it.0))
+        self.subcommands.iter().find(|it| is_keyword(name, it.0))
     }
 
     /// Whether its permission differs by subcommand, and it has none of this name.
@@ -179,44 +179,47 @@ impl ConnectionCommand {
     }
 
     /// Returns the permission needed with this first argument; if that is empty, the minimum one.
-    pub(super) fn permission(&self, first: &[u8]) -> Permission {
+    pub(super) fn permission(&self, first: &[u8]) -> CommandPermission {
         let is_for_admins = !first.is_empty() && self.lacks_subcommand(first)
             || self.subcommand(first).is_some_and(Subcommand::is_for_admins);
-        let (category, need) =
-            if is_for_admins { (Category::Admin, Need::Admin) } else { self.access };
-        Permission::new(self.name, category, need)
+        let (category, need) = if is_for_admins { (AclCategory::Admin, RequiredAccess::Admin) } else { self.access };
+        CommandPermission::new(self.name, category, need)
     }
 
-    fn check(&self, rights: &Rights, args: &[Bytes]) -> Result<(), Denied> {
+    fn check_rights(&self, rights: &UserRights, args: &[Bytes]) -> Result<(), AccessDenied> {
         let permission = self.permission(args.first().map_or(b"", |arg| arg));
         let mut args = args.iter().map(|arg| &arg[..]);
         match self.handler {
-            CommandHandler::Subscription(Change { interest, adds: true, .. }) => match interest {
-                Interest::Pattern => rights.check(&permission, args.map(literal_prefix)),
-                Interest::Channel | Interest::ShardChannel => rights.check(&permission, args),
-            },
-            _ if self.has(CommandFlag::Publishes) => rights.check(&permission, args.take(1)),
-            _ if self.has(CommandFlag::FiltersByRights) => rights.check(&permission, []),
-            _ if self.has(CommandFlag::Watches)
-                && !args.all(|key| rights.covers(Need::Read, key)) =>
+            ConnectionCommandHandler::Subscription(SubscriptionCommand { interest, subscribes: true, .. }) => {
+                match interest {
+                    SubscriptionKind::Pattern => rights.check_access(&permission, args.map(literal_prefix)),
+                    SubscriptionKind::Channel | SubscriptionKind::ShardChannel => {
+                        rights.check_access(&permission, args)
+                    }
+                }
+            }
+            _ if self.has_flag(CommandFlag::Publishes) => rights.check_access(&permission, args.take(1)),
+            _ if self.has_flag(CommandFlag::FiltersByRights) => rights.check_access(&permission, []),
+            _ if self.has_flag(CommandFlag::Watches)
+                && !args.all(|key| rights.has_prefix_for(RequiredAccess::Read, key)) =>
             {
-                Err(Denied::Key(self.name))
+                Err(AccessDenied::Key(self.name))
             }
             // If it concerns keys, it needs access to all of them.
-            CommandHandler::Now(_) | CommandHandler::Async(_) | CommandHandler::Subscription(_) => {
-                rights.check(&permission, [&b""[..]])
-            }
+            ConnectionCommandHandler::Immediate(_)
+            | ConnectionCommandHandler::Async(_)
+            | ConnectionCommandHandler::Subscription(_) => rights.check_access(&permission, [&b""[..]]),
         }
     }
 
     /// Returns what the audit log calls it, if it is an administrative change.
-    pub(super) fn audit_action(&self, words: &[Bytes]) -> Option<&'static str> {
-        let subcommand = words.get(1).and_then(|name| self.subcommand(name));
+    pub(super) fn audit_action(&self, args: &[Bytes]) -> Option<&'static str> {
+        let subcommand = args.get(1).and_then(|name| self.subcommand(name));
         subcommand.map_or(self.flags, |it| it.2).iter().find_map(|flag| {
             let CommandFlag::Audit(action) = *flag else { return None };
-            let mut words = words.iter();
+            let mut args = args.iter();
             let mut names = action.split(' ');
-            names.all(|name| words.next().is_some_and(|word| is_word(word, name))).then_some(action)
+            names.all(|name| args.next().is_some_and(|arg| is_keyword(arg, name))).then_some(action)
         })
     }
 }
@@ -228,97 +231,94 @@ impl Subcommand {
 }
 
 impl CommandTable {
-    pub(super) fn named(self, name: &[u8]) -> Option<&'static ConnectionCommand> {
-        self.0.iter().find(|command| is_word(name, command.name))
+    pub(super) fn find_by_name(self, name: &[u8]) -> Option<&'static ConnectionCommand> {
+        self.0.iter().find(|command| is_keyword(name, command.name))
     }
 
     /// Returns the permissions of all that clients can send, operations included.
-    pub(super) fn permissions(self) -> impl Iterator<Item = Permission> {
-        let operations = (1..).zip(OPERATIONS).filter(|(_, it)| it.keys != Keys::NONE);
+    pub(super) fn permissions(self) -> impl Iterator<Item = CommandPermission> {
+        let operations = (1..).zip(OPERATIONS).filter(|(_, it)| it.keys != KeySpec::NONE);
         let commands = self.0.iter().map(|command| command.permission(b""));
-        operations.map(|(number, _)| Permission::of(number)).chain(commands)
+        operations.map(|(number, _)| CommandPermission::for_command(number)).chain(commands)
     }
 
     /// Checks an operation or a connection command. An unknown one passes, to be rejected as such.
-    pub(super) fn check(self, rights: &Rights, words: &[Bytes]) -> Result<(), Denied> {
+    pub(super) fn check_rights(self, rights: &UserRights, words: &[Bytes]) -> Result<(), AccessDenied> {
         let (name, args) = (&words[0], &words[1..]);
-        match Operation::named(name).filter(|(_, it)| it.keys != Keys::NONE) {
-            Some((number, operation)) => {
-                rights.check(&Permission::of(number), operation.keys(args).map(|key| &key[..]))
-            }
-            None => self.named(name).map_or(Ok(()), |command| command.check(rights, args)),
+        match CommandSpec::by_name(name).filter(|(_, it)| it.keys != KeySpec::NONE) {
+            Some((number, operation)) => rights
+                .check_access(&CommandPermission::for_command(number), operation.key_args(args).map(|key| &key[..])),
+            None => self.find_by_name(name).map_or(Ok(()), |command| command.check_rights(rights, args)),
         }
     }
 
     /// Checks it against the rights that the client has now.
-    pub(super) fn permit(self, session: &Session, words: &[Bytes]) -> Result<(), Failure> {
+    pub(super) fn authorize_session(self, session: &RedisSession, args: &[Bytes]) -> Result<(), Failure> {
         if session.needs_login() {
             return Ok(());
         }
-        let is_known = session.login.node.permit(|rights| {
-            match (self.named(&words[0]), words.get(1)) {
+        let is_known = session.login.node.authorize(|rights| {
+            match (self.find_by_name(&args[0]), args.get(1)) {
                 // Client libraries probe for newer features; that does not belong in the audit log.
-                (Some(command), Some(word)) if command.lacks_subcommand(word) => Ok(false),
-                _ => self.check(rights, words).map(|()| true),
+                (Some(command), Some(arg)) if command.lacks_subcommand(arg) => Ok(false),
+                _ => self.check_rights(rights, args).map(|()| true),
             }
         })?;
         if is_known == Some(false) { Err("unknown subcommand".into()) } else { Ok(()) }
     }
 
     /// Runs a permitted command, and writes it to the audit log if required.
-    pub(super) async fn run(self, session: &mut Session, words: &[Bytes]) -> Output {
-        let Some(command) = self.named(&words[0]).filter(|it| it.accepts(words)) else {
-            return self.rejection(&session.port, words).into();
+    pub(super) async fn run(self, session: &mut RedisSession, args: &[Bytes]) -> CallReply {
+        let Some(command) = self.find_by_name(&args[0]).filter(|it| it.accepts_arg_count(args)) else {
+            return self.unhandled_command_error(&session.port, args).into();
         };
-        let Some(action) = command.audit_action(words) else {
-            return self.invoke(session, command, words).await.unwrap_or_else(Output::from);
+        let Some(action) = command.audit_action(args) else {
+            return self.invoke(session, command, args).await.unwrap_or_else(CallReply::from);
         };
-        let (audit, actor) = (Arc::clone(&session.port.gate.audit), session.login.actor.clone());
-        let mut change = audit.change(&actor, action.to_owned());
-        let reply = self.invoke(session, command, words).await.unwrap_or_else(Output::from);
-        if is_refusal(&reply) {
+        let (audit, actor) = (Arc::clone(&session.port.authenticator.audit), session.login.actor.clone());
+        let mut change = audit.begin_change(&actor, action.to_owned());
+        let reply = self.invoke(session, command, args).await.unwrap_or_else(CallReply::from);
+        if is_definitely_not_applied(&reply) {
             // Omit the arguments: an unrecognised one may be a password.
             change.outcome = "not_applied";
         } else {
             change.outcome = if reply.failure().is_some() { "unknown" } else { "applied" };
-            change.detail = Some(audit_detail(words));
+            change.detail = Some(audit_detail(args));
         }
         reply
     }
 
     async fn invoke(
         self,
-        session: &mut Session,
+        session: &mut RedisSession,
         command: &'static ConnectionCommand,
-        words: &[Bytes],
+        argv: &[Bytes],
     ) -> HandlerResult {
-        let (handler, args) = match words.get(1).and_then(|name| command.subcommand(name)) {
-            None => (command.handler, &words[1..]),
-            Some(Subcommand(_, arity, _, handler)) if arity.contains(&(words.len() - 2)) => {
-                (*handler, &words[2..])
-            }
+        let (handler, args) = match argv.get(1).and_then(|name| command.subcommand(name)) {
+            None => (command.handler, &argv[1..]),
+            Some(Subcommand(_, arity, _, handler)) if arity.contains(&(argv.len() - 2)) => (*handler, &argv[2..]),
             // Redis words it differently if all arguments are optional.
             Some(Subcommand(_, arity, ..)) if *arity == (0..=1) => {
-                return Err(too_many_for(command.name, &words[1]));
+                return Err(too_many_args_error(command.name, &argv[1]));
             }
-            Some(_) => return Err(wrong_number_for(command.name, &words[1])),
+            Some(_) => return Err(subcommand_arity_error(command.name, &argv[1])),
         };
-        let invocation = Invocation { session, table: self, command, words, args };
+        let invocation = CommandInvocation { session, table: self, command, argv, args };
         match handler {
-            CommandHandler::Now(handler) => handler(invocation),
-            CommandHandler::Async(handler) => handler(invocation).await,
-            CommandHandler::Subscription(_) => unreachable!("it is neither deferred nor run here"),
+            ConnectionCommandHandler::Immediate(handler) => handler(invocation),
+            ConnectionCommandHandler::Async(handler) => handler(invocation).await,
+            ConnectionCommandHandler::Subscription(_) => unreachable!("it is neither deferred nor run here"),
         }
     }
 
     /// Returns the error for words that no handler takes.
-    pub(super) fn rejection(self, port: &Port, words: &[Bytes]) -> Failure {
-        if let Some(command) = self.named(&words[0]) {
-            let is_syntax = command.has(CommandFlag::ExtraIsSyntaxError) && 1 < words.len();
-            return if is_syntax { SYNTAX_ERROR } else { wrong_arity(command.name) };
+    pub(super) fn unhandled_command_error(self, port: &RedisPortState, words: &[Bytes]) -> Failure {
+        if let Some(command) = self.find_by_name(&words[0]) {
+            let is_syntax = command.has_flag(CommandFlag::ExtraIsSyntaxError) && 1 < words.len();
+            return if is_syntax { SYNTAX_ERROR } else { wrong_arity_error(command.name) };
         }
-        if Operation::named(&words[0]).is_some() {
-            return port.node.parse(&words[0], words[1..].to_vec()).err().unwrap_or(SYNTAX_ERROR);
+        if CommandSpec::by_name(&words[0]).is_some() {
+            return port.node.parse_call(&words[0], words[1..].to_vec()).err().unwrap_or(SYNTAX_ERROR);
         }
         let mut args = String::new();
         for word in &words[1..] {
@@ -326,19 +326,19 @@ impl CommandTable {
             if room == 0 {
                 break;
             }
-            args.extend(["'", &*echoed(&word[..word.len().min(room)]), "' "]);
+            args.extend(["'", &*truncate_for_error(&word[..word.len().min(room)]), "' "]);
         }
-        format!("unknown command '{}', with args beginning with: {args}", echoed(&words[0])).into()
+        format!("unknown command '{}', with args beginning with: {args}", truncate_for_error(&words[0])).into()
     }
 }
 
 /// Returns a command's arguments for the audit log, without passwords.
-fn audit_detail(words: &[Bytes]) -> String {
-    let shown = words.iter().skip(2).map(|word| match word.first() {
+fn audit_detail(args: &[Bytes]) -> String {
+    let shown = args.iter().skip(2).map(|arg| match arg.first() {
         Some(b'>') => ">(password)".into(),
         Some(b'<') => "<(password)".into(),
         // For a library, log only the line with its name.
-        _ => String::from_utf8_lossy(word.split(|byte| *byte == b'\n').next().unwrap_or(word)),
+        _ => String::from_utf8_lossy(arg.split(|byte| *byte == b'\n').next().unwrap_or(arg)),
     });
     shown.collect::<Vec<_>>().join(" ")
 }

@@ -8,108 +8,108 @@
 
 use std::sync::Arc;
 
-use steadfast_state::entry::call::Output;
+use steadfast_state::entry::call::CallReply;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, timeout_at};
 
-use super::capacity::Held;
-use super::clients::{Client, Disconnected};
-use super::parser::Parser;
-use super::port::Port;
-use super::session::Session;
-use super::wire::{Received, Wire};
+use super::capacity::ConnectionMemory;
+use super::clients::{RedisClientDisconnected, RedisClientInfo};
+use super::parser::RespParser;
+use super::port::RedisPortState;
+use super::session::RedisSession;
+use super::wire::{ParsedPipeline, RedisSocket};
 
-pub(super) async fn serve<S>(stream: S, port: Arc<Port>, client: Arc<Client>)
+pub(super) async fn serve_connection<S>(stream: S, port: Arc<RedisPortState>, client: Arc<RedisClientInfo>)
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let held = Held::nothing(&port.capacity, &port.clients, &client);
-    let mut wire = Wire::new(stream, Arc::clone(&client), held);
-    let mut session = Session::new(Arc::clone(&port), Arc::clone(&client));
+    let held = ConnectionMemory::new(&port.capacity, &port.clients, &client);
+    let mut wire = RedisSocket::new(stream, Arc::clone(&client), held);
+    let mut session = RedisSession::new(Arc::clone(&port), Arc::clone(&client));
     if serve_commands(&mut wire, &mut session, &port).await.is_err() {
         tracing::debug!(address = %client.address(), "a Redis client has gone");
     }
 }
 
 async fn serve_commands<S>(
-    wire: &mut Wire<S>,
-    session: &mut Session,
-    port: &Port,
-) -> Result<(), Disconnected>
+    wire: &mut RedisSocket<S>,
+    session: &mut RedisSession,
+    port: &RedisPortState,
+) -> Result<(), RedisClientDisconnected>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let mut parser = Parser::default();
+    let mut parser = RespParser::default();
     loop {
-        let Received { requests, broken } = wire.parse(&mut parser, session.needs_login());
+        let ParsedPipeline { requests, error: broken } = wire.parse_buffered(&mut parser, session.needs_login());
         let was_silent = requests.is_empty();
         if !was_silent {
-            port.clients.asks(&wire.client);
-            session.execute(requests, wire).await?;
-            wire.held.executed(parser.held_bytes(), session.transaction.park());
+            port.clients.record_request(&wire.client);
+            session.execute_pipeline(requests, wire).await?;
+            wire.memory.release_commands(parser.held_bytes(), session.transaction.park_memory());
         }
         if let Some(error) = broken {
-            wire.answers.put(&Output::Failed(error.to_string().into()), session.protocol);
-            wire.send(0).await?;
+            wire.replies.put(&CallReply::Failed(error.to_string().into()), session.protocol);
+            wire.send_replies(0).await?;
             wire.drain_input().await;
             return Ok(());
         }
         if session.has_quit {
-            wire.send(0).await?;
+            wire.send_replies(0).await?;
             return wire.close().await;
         }
         let deadline = session.login_deadline;
-        if !wire.answers.is_empty() {
+        if !wire.replies.is_empty() {
             wire.detect_end_of_pipeline(&parser).await;
-            before(deadline, wire.send(0)).await?;
+            with_login_deadline(deadline, wire.send_replies(0)).await?;
         } else if was_silent {
             // Only now: the input may hold more commands than one batch.
-            before(deadline, receive(wire, session, &parser)).await?;
+            with_login_deadline(deadline, wait_for_input(wire, session, &parser)).await?;
         }
     }
 }
 
 /// Waits for what the parser lacks, memory or input, or for a message to push.
-async fn receive<S: AsyncRead + Unpin>(
-    wire: &mut Wire<S>,
-    session: &mut Session,
-    parser: &Parser,
-) -> Result<(), Disconnected> {
-    if !wire.held.has_room_for(parser.needed_bytes()) {
-        return wire.held.receive(parser.needed_bytes()).await;
+async fn wait_for_input<S: AsyncRead + Unpin>(
+    wire: &mut RedisSocket<S>,
+    session: &mut RedisSession,
+    parser: &RespParser,
+) -> Result<(), RedisClientDisconnected> {
+    if !wire.memory.covers_commands_plus(parser.needed_bytes()) {
+        return wire.memory.reserve_input(parser.needed_bytes()).await;
     }
-    let has_messages = session.write_replies(&mut wire.answers);
-    let is_between_commands = parser.is_idle() && wire.is_drained();
+    let has_messages = session.write_messages(&mut wire.replies);
+    let is_between_commands = parser.is_idle() && wire.is_input_consumed();
     let started = Instant::now();
-    let bytes = wire.read(parser.lacks(), session.messages_ready(has_messages)).await?;
+    let bytes = wire.read_input(parser.missing_bytes(), session.messages_ready(has_messages)).await?;
     let now = Instant::now();
     if 0 < bytes {
         wire.read_at = now;
     }
     if 0 < bytes || !is_between_commands {
-        wire.held.transferred(bytes, now - started);
+        wire.memory.record_transfer(bytes, now - started);
     }
     if is_between_commands {
         // Only an open transaction can hold memory then, and the connection can do without that.
-        if bytes == 0 && wire.held.is_awaited() || wire.held.is_stalling() {
+        if bytes == 0 && wire.memory.has_waiters() || wire.memory.is_stalling() {
             session.transaction.park_or_abort();
-            wire.held.executed(0, session.transaction.park());
+            wire.memory.release_commands(0, session.transaction.park_memory());
         }
-    } else if wire.held.is_stalling() {
+    } else if wire.memory.is_stalling() {
         tracing::debug!(address = %wire.client.address(), "sends too slowly while others wait");
-        return Err(Disconnected);
+        return Err(RedisClientDisconnected);
     }
     Ok(())
 }
 
 /// Runs a step, unless the login deadline passes first.
-async fn before(
+async fn with_login_deadline(
     deadline: Option<Instant>,
-    step: impl Future<Output = Result<(), Disconnected>>,
-) -> Result<(), Disconnected> {
+    step: impl Future<Output = Result<(), RedisClientDisconnected>>,
+) -> Result<(), RedisClientDisconnected> {
     match deadline {
         None => step.await,
-        Some(deadline) if deadline <= Instant::now() => Err(Disconnected),
-        Some(deadline) => timeout_at(deadline, Box::pin(step)).await.or(Err(Disconnected))?,
+        Some(deadline) if deadline <= Instant::now() => Err(RedisClientDisconnected),
+        Some(deadline) => timeout_at(deadline, Box::pin(step)).await.or(Err(RedisClientDisconnected))?,
     }
 }

@@ -27,13 +27,11 @@ use std::sync::Arc;
 
 use tokio::io::AsyncWriteExt;
 
-pub(crate) use self::cluster::Cluster;
-pub(crate) use self::commands::command_rule;
-pub(crate) use self::port::{Port, PortSettings};
-use crate::listener::{
-    AcceptedSocket, ClientProtocol, ConnectionSlot, ConnectionTable, read_through_scratch,
-};
-use crate::tls::Stream;
+pub(crate) use self::cluster::ClusterPortOffset;
+pub(crate) use self::commands::normalize_acl_command_rule;
+pub(crate) use self::port::{RedisPortSettings, RedisPortState};
+use crate::listener::{AcceptedSocket, ClientProtocol, ConnectionSlot, ConnectionTable, read_via_shared_buffer};
+use crate::tls::MaybeTlsStream;
 
 mod batch;
 mod capacity;
@@ -55,10 +53,10 @@ mod subscriptions;
 mod transaction;
 mod wire;
 
-/// The error for plaintext clients when TLS is required.
-const NOT_WITHOUT_TLS: &[u8] = b"-ERR this node speaks TLS alone: connect with it, as `redis-cli --tls --cacert FILE` does\r\n";
+const TLS_REQUIRED_ERROR: &[u8] =
+    b"-ERR this node speaks TLS alone: connect with it, as `redis-cli --tls --cacert FILE` does\r\n";
 
-impl ClientProtocol for Port {
+impl ClientProtocol for RedisPortState {
     const NAME: &str = "Redis";
 
     fn connections(&self) -> &Arc<ConnectionTable> {
@@ -71,30 +69,30 @@ impl ClientProtocol for Port {
         slot: ConnectionSlot,
     ) -> impl Future<Output = ()> + Send + 'static {
         // Registered before its task runs, so that draining cannot miss it.
-        let client = self.clients.enter(socket.remote, socket.local);
+        let client = self.clients.register(socket.remote, socket.local);
         async move {
             let _slot = slot;
-            match socket.open(session::LOGIN_TIMEOUT, client.must_leave()).await {
-                Some((stream, false)) => return connection::serve(stream, self, client).await,
+            match socket.configure_and_handshake(session::LOGIN_TIMEOUT, client.wait_for_close()).await {
+                Some((stream, false)) => return connection::serve_connection(stream, self, client).await,
                 Some((stream, true)) => {
-                    let told = ask_for_tls(stream).await;
+                    let told = send_tls_required_error(stream).await;
                     tracing::debug!(?told, address = %client.address(), "a client speaks no TLS");
                 }
                 None => {}
             }
-            self.clients.leave(&client);
+            self.clients.unregister(&client);
         }
     }
 
     fn begin_draining(&self) {
-        self.clients.dismiss();
+        self.clients.close_all_gracefully();
     }
 }
 
-async fn ask_for_tls(mut stream: Stream) -> io::Result<()> {
+async fn send_tls_required_error(mut stream: MaybeTlsStream) -> io::Result<()> {
     // Closing a socket with unread bytes resets it, which can lose the reply.
-    read_through_scratch(&mut stream, |_| {}).await?;
-    stream.write_all(NOT_WITHOUT_TLS).await?;
+    read_via_shared_buffer(&mut stream, |_| {}).await?;
+    stream.write_all(TLS_REQUIRED_ERROR).await?;
     stream.shutdown().await
 }
 

@@ -4,44 +4,39 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use steadfast_raft::node::api::{Refusal, RequestError};
-use steadfast_state::commands::args::echoed;
-use steadfast_state::entry::call::Output;
+use steadfast_raft::node::api::{RequestError, RequestRefusal};
+use steadfast_state::commands::args::truncate_for_error;
+use steadfast_state::entry::call::CallReply;
 use steadfast_state::failure::{Failure, FailureKind};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 /// Values of at least this size are sent without copying, which would be slower and double the memory.
 const SHARED_BYTES_MIN: usize = 8 << 10;
 /// Most buffers per vectored write.
-const PIECES_MAX: usize = 16;
+const IO_SLICES_MAX: usize = 16;
 /// The errors on which clients resend by themselves: some a whole pipeline.
-const RETRIED: [FailureKind; 3] =
-    [FailureKind::TryAgain, FailureKind::ClusterDown, FailureKind::Loading];
+const CLIENT_RETRIED_KINDS: [FailureKind; 3] = [FailureKind::TryAgain, FailureKind::ClusterDown, FailureKind::Loading];
 /// The code that replaces theirs where that could repeat a write.
 const NO_RETRY_CODE: &[u8] = b"-NOTAPPLIED ";
 
-/// The version of the protocol that a client asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Protocol {
+pub(super) enum RespVersion {
     #[default]
     Resp2,
-    /// It has a nil and maps of its own.
     Resp3,
 }
 
-/// Replies not yet sent.
 #[derive(Debug, Default)]
-pub(super) struct Answers {
+pub(super) struct ReplyBuffer {
     pieces: VecDeque<Bytes>,
     /// The bytes of `pieces`.
     bytes: usize,
     last: BytesMut,
-    /// The pieces that hold [`NO_RETRY_CODE`] until [`Answers::allow_retry`], and the codes that they stand for.
+    /// The pieces that hold [`NO_RETRY_CODE`] until [`ReplyBuffer::restore_retry_codes`], and the codes that they stand for.
     retry_codes: Vec<(usize, &'static str)>,
 }
 
-impl Answers {
-    /// Returns how many bytes they have.
+impl ReplyBuffer {
     pub(super) fn len(&self) -> usize {
         self.bytes + self.last.len()
     }
@@ -55,66 +50,62 @@ impl Answers {
         self.last.reserve(bytes);
     }
 
-    pub(super) fn put(&mut self, output: &Output, protocol: Protocol) {
+    pub(super) fn put(&mut self, output: &CallReply, protocol: RespVersion) {
         match output {
-            Output::Nil if protocol == Protocol::Resp3 => self.last.put_slice(b"_\r\n"),
-            Output::Nil => self.last.put_slice(b"$-1\r\n"),
-            Output::Done => self.last.put_slice(b"+OK\r\n"),
-            Output::Status(text) => self.put_text(b'+', text),
-            Output::Integer(number) => self.put_number(b':', *number),
-            Output::Bytes(bytes) => self.put_bytes(bytes),
-            Output::Number(text) if protocol == Protocol::Resp3 => self.put_text(b',', text),
-            Output::Number(text) => {
-                self.put_count(b'$', text.len());
+            CallReply::Nil if protocol == RespVersion::Resp3 => self.last.put_slice(b"_\r\n"),
+            CallReply::Nil => self.last.put_slice(b"$-1\r\n"),
+            CallReply::Done => self.last.put_slice(b"+OK\r\n"),
+            CallReply::Status(text) => self.put_text(b'+', text),
+            CallReply::Integer(number) => self.put_number(b':', *number),
+            CallReply::Bytes(bytes) => self.put_bytes(bytes),
+            CallReply::Number(text) if protocol == RespVersion::Resp3 => self.put_text(b',', text),
+            CallReply::Number(text) => {
+                self.put_length_line(b'$', text.len());
                 self.last.put_slice(text.as_bytes());
                 self.last.put_slice(b"\r\n");
             }
             // RESP2 has no sets or maps.
-            Output::Set(list) if protocol == Protocol::Resp3 => self.put_list(b'~', list, protocol),
-            Output::List(list) | Output::Set(list) => self.put_list(b'*', list, protocol),
-            Output::Map(pairs) => {
-                let is_map = protocol == Protocol::Resp3;
-                self.put_count(
-                    if is_map { b'%' } else { b'*' },
-                    if is_map { 1 } else { 2 } * pairs.len(),
-                );
+            CallReply::Set(list) if protocol == RespVersion::Resp3 => self.put_list(b'~', list, protocol),
+            CallReply::List(list) | CallReply::Set(list) => self.put_list(b'*', list, protocol),
+            CallReply::Map(pairs) => {
+                let is_map = protocol == RespVersion::Resp3;
+                self.put_length_line(if is_map { b'%' } else { b'*' }, if is_map { 1 } else { 2 } * pairs.len());
                 self.put_pairs(pairs, protocol, false);
             }
-            Output::Pairs(pairs) => {
-                let are_apart = protocol == Protocol::Resp3;
-                self.put_count(b'*', if are_apart { 1 } else { 2 } * pairs.len());
+            CallReply::Pairs(pairs) => {
+                let are_apart = protocol == RespVersion::Resp3;
+                self.put_length_line(b'*', if are_apart { 1 } else { 2 } * pairs.len());
                 self.put_pairs(pairs, protocol, are_apart);
             }
-            Output::Named(pairs) => {
-                let is_map = protocol == Protocol::Resp3;
-                self.put_count(if is_map { b'%' } else { b'*' }, pairs.len());
+            CallReply::Named(pairs) => {
+                let is_map = protocol == RespVersion::Resp3;
+                self.put_length_line(if is_map { b'%' } else { b'*' }, pairs.len());
                 self.put_pairs(pairs, protocol, !is_map);
             }
-            Output::Failed(failure) => self.put_failure(failure),
-            Output::Error(text) => self.put_text(b'-', text),
-            Output::Publishing(answer, _) => self.put(answer, protocol),
+            CallReply::Failed(failure) => self.put_error(failure),
+            CallReply::Error(text) => self.put_text(b'-', text),
+            CallReply::WithMessages(reply, _) => self.put(reply, protocol),
         }
     }
 
     /// Appends a push: a message, or a subscription change.
-    pub(super) fn push(&mut self, items: &[Output], protocol: Protocol) {
-        let kind = if protocol == Protocol::Resp3 { b'>' } else { b'*' };
+    pub(super) fn put_push(&mut self, items: &[CallReply], protocol: RespVersion) {
+        let kind = if protocol == RespVersion::Resp3 { b'>' } else { b'*' };
         self.put_list(kind, items, protocol);
     }
 
-    /// Appends a null array.
-    pub(super) fn put_no_list(&mut self, protocol: Protocol) {
+    pub(super) fn put_null_array(&mut self, protocol: RespVersion) {
         match protocol {
-            Protocol::Resp2 => self.last.put_slice(b"*-1\r\n"),
-            Protocol::Resp3 => self.put(&Output::Nil, protocol),
+            RespVersion::Resp2 => self.last.put_slice(b"*-1\r\n"),
+            RespVersion::Resp3 => self.put(&CallReply::Nil, protocol),
         }
     }
 
     /// Appends an error, with a code that clients do not retry on.
-    fn put_failure(&mut self, failure: &Failure) {
+    fn put_error(&mut self, failure: &Failure) {
         let code = failure.kind().prefix();
-        if RETRIED.contains(&failure.kind()) {
-            self.cut();
+        if CLIENT_RETRIED_KINDS.contains(&failure.kind()) {
+            self.seal_chunk();
             self.retry_codes.push((self.pieces.len(), code));
             self.bytes += NO_RETRY_CODE.len();
             self.pieces.push_back(Bytes::from_static(NO_RETRY_CODE));
@@ -131,22 +122,22 @@ impl Answers {
     }
 
     /// Gives these errors their own codes, once it is safe to resend their whole pipeline.
-    pub(super) fn allow_retry(&mut self) {
+    pub(super) fn restore_retry_codes(&mut self) {
         for (at, code) in std::mem::take(&mut self.retry_codes) {
             self.pieces[at] = format!("-{code}").into();
             self.bytes = self.bytes + self.pieces[at].len() - NO_RETRY_CODE.len();
         }
     }
 
-    fn put_list(&mut self, kind: u8, list: &[Output], protocol: Protocol) {
-        self.put_count(kind, list.len());
+    fn put_list(&mut self, kind: u8, list: &[CallReply], protocol: RespVersion) {
+        self.put_length_line(kind, list.len());
         list.iter().for_each(|output| self.put(output, protocol));
     }
 
-    fn put_pairs(&mut self, pairs: &[(Output, Output)], protocol: Protocol, are_apart: bool) {
+    fn put_pairs(&mut self, pairs: &[(CallReply, CallReply)], protocol: RespVersion, are_apart: bool) {
         for (name, output) in pairs {
             if are_apart {
-                self.put_count(b'*', 2);
+                self.put_length_line(b'*', 2);
             }
             self.put(name, protocol);
             self.put(output, protocol);
@@ -154,18 +145,18 @@ impl Answers {
     }
 
     fn put_bytes(&mut self, bytes: &Bytes) {
-        self.put_count(b'$', bytes.len());
+        self.put_length_line(b'$', bytes.len());
         if bytes.len() < SHARED_BYTES_MIN {
             self.last.put_slice(bytes);
         } else {
-            self.cut();
+            self.seal_chunk();
             self.bytes += bytes.len();
             self.pieces.push_back(bytes.clone());
         }
         self.last.put_slice(b"\r\n");
     }
 
-    fn put_count(&mut self, kind: u8, count: usize) {
+    fn put_length_line(&mut self, kind: u8, count: usize) {
         self.put_number(kind, i64::try_from(count).expect("what fits into memory"));
     }
 
@@ -200,14 +191,14 @@ impl Answers {
     }
 
     #[cfg(test)]
-    pub(super) fn text(&self) -> String {
+    pub(super) fn to_text(&self) -> String {
         let pieces = self.pieces.iter().map(|piece| &piece[..]).chain([&self.last[..]]);
         let all = String::from_utf8_lossy(&pieces.collect::<Vec<_>>().concat()).into_owned();
         all.split_whitespace().collect::<Vec<_>>().join(" ")
     }
 
     /// Ends the last piece.
-    fn cut(&mut self) {
+    fn seal_chunk(&mut self) {
         if !self.last.is_empty() {
             self.bytes += self.last.len();
             self.pieces.push_back(self.last.split().freeze());
@@ -215,11 +206,11 @@ impl Answers {
     }
 
     /// Sends some of them, and returns how many bytes. Cancel-safe.
-    pub(super) async fn send(&mut self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<usize> {
+    pub(super) async fn write_some(&mut self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<usize> {
         self.retry_codes = Vec::new();
         let last = Some(&self.last[..]).filter(|last| !last.is_empty());
         let pieces = self.pieces.iter().map(|piece| &piece[..]).chain(last);
-        let (mut slices, mut count) = ([IoSlice::new(&[]); PIECES_MAX], 0);
+        let (mut slices, mut count) = ([IoSlice::new(&[]); IO_SLICES_MAX], 0);
         for (slice, piece) in slices.iter_mut().zip(pieces) {
             *slice = IoSlice::new(piece);
             count += 1;
@@ -248,40 +239,40 @@ impl Answers {
     }
 }
 
-pub(super) fn map<const N: usize>(pairs: [(&str, Output); N]) -> Output {
-    Output::Map(pairs.into_iter().map(|(name, output)| (text(name), output)).collect())
+pub(super) fn map_reply<const N: usize>(pairs: [(&str, CallReply); N]) -> CallReply {
+    CallReply::Map(pairs.into_iter().map(|(name, output)| (text_reply(name), output)).collect())
 }
 
-pub(super) fn text(text: &str) -> Output {
-    Output::Bytes(text.to_owned().into())
+pub(super) fn text_reply(text: &str) -> CallReply {
+    CallReply::Bytes(text.to_owned().into())
 }
 
-pub(super) fn count(count: impl TryInto<i64>) -> Output {
-    Output::Integer(count.try_into().unwrap_or(i64::MAX))
+pub(super) fn count_reply(count: impl TryInto<i64>) -> CallReply {
+    CallReply::Integer(count.try_into().unwrap_or(i64::MAX))
 }
 
 /// Returns Redis's error for a subcommand with more than its optional arguments.
-pub(super) fn too_many_for(name: &str, word: &[u8]) -> Failure {
-    let word = echoed(word);
-    format!("unknown subcommand or wrong number of arguments for '{word}'. Try {name} HELP.").into()
+pub(super) fn too_many_args_error(name: &str, arg: &[u8]) -> Failure {
+    let arg = truncate_for_error(arg);
+    format!("unknown subcommand or wrong number of arguments for '{arg}'. Try {name} HELP.").into()
 }
 
 /// Returns its short form, for a command that has no help.
-pub(super) fn unknown_or_wrong_arity(word: &[u8]) -> Failure {
-    let word = word.to_ascii_uppercase();
-    format!("unknown subcommand or wrong number of arguments for '{}'", word.escape_ascii()).into()
+pub(super) fn unknown_or_wrong_arity(arg: &[u8]) -> Failure {
+    let arg = arg.to_ascii_uppercase();
+    format!("unknown subcommand or wrong number of arguments for '{}'", arg.escape_ascii()).into()
 }
 
 /// Whether a reply says that its command was certainly not applied.
-pub(super) fn is_refusal(reply: &Output) -> bool {
+pub(super) fn is_definitely_not_applied(reply: &CallReply) -> bool {
     reply.failure().is_some_and(|failure| failure.kind() != FailureKind::OutcomeUnknown)
 }
 
 /// Returns the error reply for a failed command.
 ///
 /// Clients retry automatically after `TRYAGAIN`, `CLUSTERDOWN` and `LOADING`, so these are used only if the
-/// command was certainly not applied. In a pipeline, [`Answers`] may withhold them even then.
-pub(super) fn failure(error: &RequestError) -> Failure {
+/// command was certainly not applied. In a pipeline, [`ReplyBuffer`] may withhold them even then.
+pub(super) fn request_error_reply(error: &RequestError) -> Failure {
     let refusal = match error {
         RequestError::Unknown(why) => {
             let why = format!("the write may or may not have been applied: {why}");
@@ -293,21 +284,21 @@ pub(super) fn failure(error: &RequestError) -> Failure {
         RequestError::NotApplied(refusal) => refusal,
     };
     let kind = match refusal {
-        Refusal::OverLimit(violation) => return Failure::from(&**violation),
-        Refusal::Forbidden { .. } => FailureKind::NoPermission,
-        Refusal::Founding { .. } => FailureKind::Loading,
-        Refusal::NoCluster | Refusal::NoLeader { .. } | Refusal::Halted { .. } => {
+        RequestRefusal::OverLimit(violation) => return Failure::from(&**violation),
+        RequestRefusal::Forbidden { .. } => FailureKind::NoPermission,
+        RequestRefusal::Bootstrapping { .. } => FailureKind::Loading,
+        RequestRefusal::NoCluster | RequestRefusal::NoLeader { .. } | RequestRefusal::Halted { .. } => {
             FailureKind::ClusterDown
         }
-        Refusal::DiskFull { .. } | Refusal::MemoryFull { .. } | Refusal::KeyFull { .. } => {
+        RequestRefusal::DiskFull { .. } | RequestRefusal::MemoryFull { .. } | RequestRefusal::KeyFull { .. } => {
             FailureKind::OutOfMemory
         }
-        Refusal::OldRelease
-        | Refusal::TooStale { .. }
-        | Refusal::Behind { .. }
-        | Refusal::Overloaded { .. }
-        | Refusal::LogFull { .. }
-        | Refusal::Stopping { .. } => FailureKind::TryAgain,
+        RequestRefusal::OldRelease
+        | RequestRefusal::TooStale { .. }
+        | RequestRefusal::Behind { .. }
+        | RequestRefusal::Overloaded { .. }
+        | RequestRefusal::LogFull { .. }
+        | RequestRefusal::Stopping { .. } => FailureKind::TryAgain,
     };
     Failure::new(kind, refusal.to_string())
 }
@@ -317,57 +308,57 @@ mod tests {
     use super::*;
 
     /// Returns what a client gets.
-    async fn sent(mut answers: Answers) -> Vec<u8> {
+    async fn sent_bytes(mut replies: ReplyBuffer) -> Vec<u8> {
         let mut taken = Vec::new();
-        while !answers.is_empty() {
-            let before = answers.len();
-            answers.send(&mut taken).await.expect("memory");
-            assert!(answers.len() < before);
+        while !replies.is_empty() {
+            let before = replies.len();
+            replies.write_some(&mut taken).await.expect("memory");
+            assert!(replies.len() < before);
         }
         taken
     }
 
-    async fn check(output: Output, second: &str, third: &str) {
-        for (protocol, expected) in [(Protocol::Resp2, second), (Protocol::Resp3, third)] {
-            let mut answers = Answers::default();
-            answers.put(&output, protocol);
-            assert_eq!(sent(answers).await.escape_ascii().to_string(), expected);
+    async fn assert_encodes_to(output: CallReply, second: &str, third: &str) {
+        for (protocol, expected) in [(RespVersion::Resp2, second), (RespVersion::Resp3, third)] {
+            let mut replies = ReplyBuffer::default();
+            replies.put(&output, protocol);
+            assert_eq!(sent_bytes(replies).await.escape_ascii().to_string(), expected);
         }
     }
 
     #[tokio::test]
-    async fn answers_have_their_form_in_both_versions() {
-        let list = vec![Output::Integer(i64::MIN), Output::Integer(0), text("a\r\n"), Output::Nil];
-        check(
-            Output::List(list),
+    async fn replies_encode_in_resp2_and_resp3() {
+        let list = vec![CallReply::Integer(i64::MIN), CallReply::Integer(0), text_reply("a\r\n"), CallReply::Nil];
+        assert_encodes_to(
+            CallReply::List(list),
             "*4\\r\\n:-9223372036854775808\\r\\n:0\\r\\n$3\\r\\na\\r\\n\\r\\n$-1\\r\\n",
             "*4\\r\\n:-9223372036854775808\\r\\n:0\\r\\n$3\\r\\na\\r\\n\\r\\n_\\r\\n",
         )
         .await;
-        let pair = || (text("a"), Output::Number("1.5".into()));
-        check(
-            Output::List(vec![Output::Map(vec![pair()]), Output::Pairs(vec![pair()])]),
+        let pair = || (text_reply("a"), CallReply::Number("1.5".into()));
+        assert_encodes_to(
+            CallReply::List(vec![CallReply::Map(vec![pair()]), CallReply::Pairs(vec![pair()])]),
             "*2\\r\\n*2\\r\\n$1\\r\\na\\r\\n$3\\r\\n1.5\\r\\n*2\\r\\n$1\\r\\na\\r\\n$3\\r\\n1.5\\r\\n",
             "*2\\r\\n%1\\r\\n$1\\r\\na\\r\\n,1.5\\r\\n*1\\r\\n*2\\r\\n$1\\r\\na\\r\\n,1.5\\r\\n",
         )
         .await;
-        let set = Output::Set(vec![text("a")]);
-        check(set, "*1\\r\\n$1\\r\\na\\r\\n", "~1\\r\\n$1\\r\\na\\r\\n").await;
-        let failed = Output::Failed("a\r\n+OK".into());
-        check(failed, "-ERR a  +OK\\r\\n", "-ERR a  +OK\\r\\n").await;
+        let set = CallReply::Set(vec![text_reply("a")]);
+        assert_encodes_to(set, "*1\\r\\n$1\\r\\na\\r\\n", "~1\\r\\n$1\\r\\na\\r\\n").await;
+        let failed = CallReply::Failed("a\r\n+OK".into());
+        assert_encodes_to(failed, "-ERR a  +OK\\r\\n", "-ERR a  +OK\\r\\n").await;
     }
 
     #[tokio::test]
-    async fn large_values_are_sent_from_where_they_are() {
-        let (mut answers, mut expected) = (Answers::default(), Vec::new());
+    async fn large_values_are_sent_without_copying() {
+        let (mut replies, mut expected) = (ReplyBuffer::default(), Vec::new());
         for n in 0..200_u8 {
             let len = if n % 3 == 0 { SHARED_BYTES_MIN } else { usize::from(n) };
             let value = Bytes::from(vec![n; len]);
             expected.extend([format!("${len}\r\n").as_bytes(), &value, b"\r\n"].concat());
-            answers.put(&Output::Bytes(value), Protocol::Resp2);
+            replies.put(&CallReply::Bytes(value), RespVersion::Resp2);
         }
-        assert!(PIECES_MAX < answers.pieces.len());
-        assert_eq!(answers.len(), expected.len());
-        assert!(sent(answers).await == expected);
+        assert!(IO_SLICES_MAX < replies.pieces.len());
+        assert_eq!(replies.len(), expected.len());
+        assert!(sent_bytes(replies).await == expected);
     }
 }

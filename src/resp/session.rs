@@ -3,48 +3,48 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use steadfast_raft::node::api::Consistency;
+use steadfast_raft::node::api::ReadConsistency;
 use tokio::time::Instant;
 
-use super::clients::{Client, Named};
-use super::port::Port;
-use super::reply::{Answers, Protocol};
-use super::subscriptions::Subscriptions;
-use super::transaction::Transaction;
-use crate::access::Login;
+use super::clients::{RedisClientDetails, RedisClientInfo};
+use super::port::RedisPortState;
+use super::reply::{ReplyBuffer, RespVersion};
+use super::subscriptions::RedisSubscriptions;
+use super::transaction::MultiState;
+use crate::access::ClientLogin;
 
 /// Timeout for the TLS handshake and login, so that unauthenticated clients cannot take all connections.
 pub(super) const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
-pub(super) struct Session {
-    pub(super) port: Arc<Port>,
-    pub(super) client: Arc<Client>,
-    pub(super) protocol: Protocol,
+pub(super) struct RedisSession {
+    pub(super) port: Arc<RedisPortState>,
+    pub(super) client: Arc<RedisClientInfo>,
+    pub(super) protocol: RespVersion,
     /// Its identity. Not valid while the login deadline is set.
-    pub(super) login: Login,
+    pub(super) login: ClientLogin,
     /// When an unauthenticated client must have logged in.
     pub(super) login_deadline: Option<Instant>,
-    pub(super) consistency: Consistency,
-    pub(super) transaction: Transaction,
-    pub(super) subscriptions: Subscriptions,
+    pub(super) consistency: ReadConsistency,
+    pub(super) transaction: MultiState,
+    pub(super) subscriptions: RedisSubscriptions,
     pub(super) has_quit: bool,
 }
 
-impl Session {
-    pub(super) fn new(port: Arc<Port>, client: Arc<Client>) -> Self {
-        let login = Login::of_default(&port.node, client.address().ip());
+impl RedisSession {
+    pub(super) fn new(port: Arc<RedisPortState>, client: Arc<RedisClientInfo>) -> Self {
+        let login = ClientLogin::as_default_user(&port.node, client.address().ip());
         let login_deadline = port.node.token().is_set().then(|| Instant::now() + LOGIN_TIMEOUT);
-        *client.named() = Named { protocol: 2, ..Named::default() };
-        let subscriptions = Subscriptions::none(&port, &client);
-        let transaction = Transaction::none(&port);
+        *client.lock_details() = RedisClientDetails { protocol: 2, ..RedisClientDetails::default() };
+        let subscriptions = RedisSubscriptions::new(&port, &client);
+        let transaction = MultiState::new(&port);
         Self {
             port,
             client,
-            protocol: Protocol::default(),
+            protocol: RespVersion::default(),
             login,
             login_deadline,
-            consistency: Consistency::default(),
+            consistency: ReadConsistency::default(),
             transaction,
             subscriptions,
             has_quit: false,
@@ -63,18 +63,18 @@ impl Session {
     }
 
     /// Whether commands run as they arrive: the client is logged in and not queueing a transaction.
-    pub(super) fn is_free(&self) -> bool {
+    pub(super) fn executes_immediately(&self) -> bool {
         !self.needs_login() && !self.transaction.is_open()
     }
 
     /// Whether the client is in RESP2 subscriber mode, where it could not tell replies from messages.
     pub(super) fn is_subscribe_only(&self) -> bool {
-        self.protocol == Protocol::Resp2 && self.subscriptions.are_there()
+        self.protocol == RespVersion::Resp2 && self.subscriptions.is_subscribed()
     }
 
     /// Appends messages for the client. Returns whether there were any.
-    pub(super) fn write_replies(&mut self, answers: &mut Answers) -> bool {
-        0 < self.subscriptions.write_replies(answers, self.protocol)
+    pub(super) fn write_messages(&mut self, replies: &mut ReplyBuffer) -> bool {
+        0 < self.subscriptions.write_messages(replies, self.protocol)
     }
 
     /// Waits for a message to push, unless there `is_already` one.

@@ -3,24 +3,22 @@
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::Slot;
-use steadfast_state::commands::Operation;
-use steadfast_state::entry::call::{Call, Output};
+use steadfast_state::commands::CommandSpec;
+use steadfast_state::entry::call::{CallReply, RedisCall};
 use steadfast_state::failure::{Failure, FailureKind};
 
-use super::port::Port;
-use super::reply::is_refusal;
+use super::port::RedisPortState;
+use super::reply::is_definitely_not_applied;
 
-/// A command in parts.
 #[derive(Debug)]
-pub(super) struct Split {
+pub(super) struct SplitCommand {
     /// For each slot, the calls to run atomically: several only if one cannot take all its keys.
-    pub(super) parts: Vec<Vec<Call>>,
-    pub(super) merge: Merge,
+    pub(super) parts: Vec<Vec<RedisCall>>,
+    pub(super) merge: ReplyMerge,
 }
 
-/// How the replies of the parts are merged.
 #[derive(Debug)]
-pub(super) enum Merge {
+pub(super) enum ReplyMerge {
     /// They list values. For each of these, in the order of the parts, this has its position in the reply.
     Values(Vec<usize>),
     /// They are counts.
@@ -30,17 +28,17 @@ pub(super) enum Merge {
 }
 
 /// Splits a command, if it may be split and needs to be.
-pub(super) fn split(
-    port: &Port,
-    (number, operation): (u16, &Operation),
-    words: &[Bytes],
-) -> Result<Option<Split>, Failure> {
+pub(super) fn split_by_slot(
+    port: &RedisPortState,
+    (number, operation): (u16, &CommandSpec),
+    args: &[Bytes],
+) -> Result<Option<SplitCommand>, Failure> {
     let step = match operation.name {
         "MGET" | "DEL" | "UNLINK" | "EXISTS" | "TOUCH" => 1,
-        "MSET" if words.len().is_multiple_of(2) => 2,
+        "MSET" if args.len().is_multiple_of(2) => 2,
         _ => return Ok(None),
     };
-    let slots = words.iter().step_by(step).map(|key| Slot::of_bytes(key));
+    let slots = args.iter().step_by(step).map(|key| Slot::for_key_bytes(key));
     let first = slots.clone().next();
     let is_apart = slots.clone().skip(1).any(|slot| Some(slot) != first);
     // Cluster clients split it themselves.
@@ -48,20 +46,20 @@ pub(super) fn split(
         return Ok(None);
     }
     // Callers of `MSET` count on all or nothing wherever that is possible.
-    let is_long = limits::CALL_WORDS_MAX < words.len() && operation.name != "MSET";
-    if !is_long && (!is_apart || port.node.keeps_keys_together()) {
+    let is_long = limits::CALL_ARGS_MAX < args.len() && operation.name != "MSET";
+    if !is_long && (!is_apart || port.node.allows_cross_slot()) {
         return Ok(None);
     }
     let mut keys: Vec<(Slot, usize)> = slots.zip(0..).collect();
     keys.sort_unstable();
     let call = |keys: &[(Slot, usize)]| {
-        let words = keys.iter().flat_map(|(_, at)| &words[at * step..][..step]);
-        port.node.call(number, words.cloned().collect())
+        let args = keys.iter().flat_map(|(_, at)| &args[at * step..][..step]);
+        port.node.validate_call(number, args.cloned().collect())
     };
     let mut parts = Vec::new();
     for keys in keys.chunk_by(|a, b| a.0 == b.0) {
-        let calls = keys.chunks(limits::CALL_WORDS_MAX / step).map(call);
-        match calls.collect::<Result<_, _>>().and_then(check_size) {
+        let calls = keys.chunks(limits::CALL_ARGS_MAX / step).map(call);
+        match calls.collect::<Result<_, _>>().and_then(check_entry_size) {
             Ok(calls) => parts.push(calls),
             // Torn values would be a wrong result. Programs that clear or count keys in bulk would rather go on.
             Err(why) if matches!(operation.name, "MGET" | "MSET") => return Err(why),
@@ -73,16 +71,16 @@ pub(super) fn split(
         }
     }
     let merge = match operation.name {
-        "MGET" => Merge::Values(keys.into_iter().map(|(_, at)| at).collect()),
-        _ if operation.writes() => Merge::Writes,
-        _ => Merge::Counts,
+        "MGET" => ReplyMerge::Values(keys.into_iter().map(|(_, at)| at).collect()),
+        _ if operation.is_write() => ReplyMerge::Writes,
+        _ => ReplyMerge::Counts,
     };
-    Ok(Some(Split { parts, merge }))
+    Ok(Some(SplitCommand { parts, merge }))
 }
 
 /// Checks that a slot's calls fit into one log entry.
-fn check_size(calls: Vec<Call>) -> Result<Vec<Call>, Failure> {
-    let (bytes, bytes_max) = (calls.iter().map(Call::bytes).sum(), limits::TRANSACTION_BYTES_MAX);
+fn check_entry_size(calls: Vec<RedisCall>) -> Result<Vec<RedisCall>, Failure> {
+    let (bytes, bytes_max) = (calls.iter().map(RedisCall::encoded_bytes).sum(), limits::TRANSACTION_BYTES_MAX);
     if bytes_max < bytes {
         let why = format!(
             "the command has {bytes} bytes for one slot, and may have {bytes_max}; nothing was changed, so send several"
@@ -92,20 +90,19 @@ fn check_size(calls: Vec<Call>) -> Result<Vec<Call>, Failure> {
     Ok(calls)
 }
 
-impl Merge {
-    /// Returns the command's reply.
-    pub(super) fn of(&self, parts: Vec<Output>) -> Output {
-        let may_be_written = matches!(self, Self::Writes) && !parts.iter().all(is_refusal);
-        match (self, concatenate(parts)) {
+impl ReplyMerge {
+    pub(super) fn merge(&self, parts: Vec<CallReply>) -> CallReply {
+        let may_be_written = matches!(self, Self::Writes) && !parts.iter().all(is_definitely_not_applied);
+        match (self, concatenate_replies(parts)) {
             // Any other error would say that nothing was applied.
-            (_, Output::Failed(why)) if may_be_written => Output::Failed(Failure::new(
+            (_, CallReply::Failed(why)) if may_be_written => CallReply::Failed(Failure::new(
                 FailureKind::OutcomeUnknown,
                 format!("some of the keys may have been written: {why}"),
             )),
-            (Self::Values(positions), Output::List(values)) => {
-                let mut ordered = vec![Output::Nil; positions.len()];
+            (Self::Values(positions), CallReply::List(values)) => {
+                let mut ordered = vec![CallReply::Nil; positions.len()];
                 positions.iter().zip(values).for_each(|(at, value)| ordered[*at] = value);
-                Output::List(ordered)
+                CallReply::List(ordered)
             }
             (_, merged) => merged,
         }
@@ -113,13 +110,13 @@ impl Merge {
 }
 
 /// Merges the replies of calls of one operation: lists are concatenated, counts added, and the first error wins.
-pub(super) fn concatenate(outputs: Vec<Output>) -> Output {
+pub(super) fn concatenate_replies(outputs: Vec<CallReply>) -> CallReply {
     let merged = outputs.into_iter().reduce(|merged, next| match (merged, next) {
-        (Output::Failed(why), _) | (_, Output::Failed(why)) => Output::Failed(why),
-        (Output::Integer(sum), Output::Integer(count)) => Output::Integer(sum + count),
-        (Output::List(mut all), Output::List(more)) => {
+        (CallReply::Failed(why), _) | (_, CallReply::Failed(why)) => CallReply::Failed(why),
+        (CallReply::Integer(sum), CallReply::Integer(count)) => CallReply::Integer(sum + count),
+        (CallReply::List(mut all), CallReply::List(more)) => {
             all.extend(more);
-            Output::List(all)
+            CallReply::List(all)
         }
         (done, _) => done,
     });
@@ -131,15 +128,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_may_be_written_in_part_is_not_called_refused() {
-        let refused = || Output::Failed(Failure::new(FailureKind::TryAgain, "later"));
-        let unknown = || Output::Failed(Failure::new(FailureKind::OutcomeUnknown, "time is up"));
-        let is_unknown =
-            |parts, merge: Merge| merge.of(parts).failed_with(FailureKind::OutcomeUnknown);
-        assert!(is_unknown(vec![Output::Done, refused()], Merge::Writes));
-        assert!(is_unknown(vec![refused(), unknown()], Merge::Writes));
-        assert!(!is_unknown(vec![refused(), refused()], Merge::Writes));
-        assert!(!is_unknown(vec![Output::Integer(1), refused()], Merge::Counts));
-        assert_eq!(Merge::Writes.of(vec![Output::Done, Output::Done]), Output::Done);
+    fn a_partly_applied_split_write_is_reported_as_unknown() {
+        let refused = || CallReply::Failed(Failure::new(FailureKind::TryAgain, "later"));
+        let unknown = || CallReply::Failed(Failure::new(FailureKind::OutcomeUnknown, "time is up"));
+        let is_unknown = |parts, merge: ReplyMerge| merge.merge(parts).failed_with(FailureKind::OutcomeUnknown);
+        assert!(is_unknown(vec![CallReply::Done, refused()], ReplyMerge::Writes));
+        assert!(is_unknown(vec![refused(), unknown()], ReplyMerge::Writes));
+        assert!(!is_unknown(vec![refused(), refused()], ReplyMerge::Writes));
+        assert!(!is_unknown(vec![CallReply::Integer(1), refused()], ReplyMerge::Counts));
+        assert_eq!(ReplyMerge::Writes.merge(vec![CallReply::Done, CallReply::Done]), CallReply::Done);
     }
 }

@@ -12,150 +12,141 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::pubsub::{Delivery, Interest, Message, Subscriber};
-use steadfast_state::entry::call::Output;
+use steadfast_raft::service::pubsub::{MessageDelivery, PubSubMessage, Subscriber, SubscriptionKind};
+use steadfast_state::entry::call::CallReply;
 use tokio::io::AsyncWrite;
 use tokio::time::sleep;
 
-use super::clients::{Client, Disconnected};
-use super::port::Port;
-use super::reply::{Answers, Protocol, count};
-use super::wire::Wire;
+use super::clients::{RedisClientDisconnected, RedisClientInfo};
+use super::port::RedisPortState;
+use super::reply::{ReplyBuffer, RespVersion, count_reply};
+use super::wire::RedisSocket;
 use crate::listener::SMALL_BYTES;
 
 /// How often the rights of a subscriber without messages are checked.
 const RIGHTS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a connection has subscribed to.
 #[derive(Debug)]
-pub(super) struct Subscriptions {
-    port: Arc<Port>,
-    client: Arc<Client>,
+pub(super) struct RedisSubscriptions {
+    port: Arc<RedisPortState>,
+    client: Arc<RedisClientInfo>,
     /// Acts for the client: each message is checked against its current rights.
     pub(super) node: Node,
     /// Present while there are subscriptions.
     subscriber: Option<Subscriber>,
 }
 
-/// A command that changes them.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Change {
+pub(super) struct SubscriptionCommand {
     /// As its replies have it, in lower case.
     pub(super) name: &'static str,
-    pub(super) interest: Interest,
-    pub(super) adds: bool,
+    pub(super) interest: SubscriptionKind,
+    pub(super) subscribes: bool,
 }
 
-impl Subscriptions {
-    pub(super) fn none(port: &Arc<Port>, client: &Arc<Client>) -> Self {
-        Self {
-            port: Arc::clone(port),
-            client: Arc::clone(client),
-            node: port.node.clone(),
-            subscriber: None,
-        }
+impl RedisSubscriptions {
+    pub(super) fn new(port: &Arc<RedisPortState>, client: &Arc<RedisClientInfo>) -> Self {
+        Self { port: Arc::clone(port), client: Arc::clone(client), node: port.node.clone(), subscriber: None }
     }
 
-    /// Returns how many there are of a kind.
-    fn count(&self, interest: Interest) -> usize {
-        self.subscriber.as_ref().map_or(0, |subscriber| subscriber.count(interest))
+    fn count(&self, interest: SubscriptionKind) -> usize {
+        self.subscriber.as_ref().map_or(0, |subscriber| subscriber.subscription_count(interest))
     }
 
-    /// Whether there are any.
-    pub(super) fn are_there(&self) -> bool {
+    pub(super) fn is_subscribed(&self) -> bool {
         self.subscriber.is_some()
     }
 
     /// Returns the count reported to the client; shard channels are counted separately.
-    fn told_count(&self, interest: Interest) -> usize {
+    fn reported_count(&self, interest: SubscriptionKind) -> usize {
         match interest {
-            Interest::Channel | Interest::Pattern => {
-                self.count(Interest::Channel) + self.count(Interest::Pattern)
+            SubscriptionKind::Channel | SubscriptionKind::Pattern => {
+                self.count(SubscriptionKind::Channel) + self.count(SubscriptionKind::Pattern)
             }
-            Interest::ShardChannel => self.count(interest),
+            SubscriptionKind::ShardChannel => self.count(interest),
         }
     }
 
-    /// Changes them, and answers for each name.
-    pub(super) async fn change(
+    /// Applies it, and replies for each name.
+    pub(super) async fn apply_command(
         &mut self,
-        change: Change,
+        change: SubscriptionCommand,
         names: &[Bytes],
-        protocol: Protocol,
-        wire: &mut Wire<impl AsyncWrite + Unpin>,
-    ) -> Result<(), Disconnected> {
-        let Change { name, interest, adds } = change;
+        protocol: RespVersion,
+        wire: &mut RedisSocket<impl AsyncWrite + Unpin>,
+    ) -> Result<(), RedisClientDisconnected> {
+        let SubscriptionCommand { name, interest, subscribes } = change;
         // Messages published earlier precede the reply.
-        let mut before = self.subscriber.as_ref().map_or(0, Subscriber::waiting);
+        let mut before = self.subscriber.as_ref().map_or(0, Subscriber::queued_count);
         while 0 < before {
-            let written = self.write_replies(&mut wire.answers, protocol);
-            wire.send(0).await?;
+            let written = self.write_messages(&mut wire.replies, protocol);
+            wire.send_replies(0).await?;
             // A dropped subscriber has nothing left.
             before = if written == 0 { 0 } else { before.saturating_sub(written) };
         }
         let mut names = names.to_vec();
-        if adds {
+        if subscribes {
             let subscriber = self.subscriber.get_or_insert_with(|| {
                 let client = Arc::clone(&self.client);
-                self.port.node.subscriber(move || client.cut())
+                self.port.node.new_subscriber(move || client.abort())
             });
-            if let Err(why) = subscriber.check(interest, names.iter().map(|name| &name[..])) {
-                wire.answers.put(&Output::Failed(why.to_string().into()), protocol);
+            if let Err(why) = subscriber.check_limits(interest, names.iter().map(|name| &name[..])) {
+                wire.replies.put(&CallReply::Failed(why.to_string().into()), protocol);
                 names.clear();
             }
         } else if names.is_empty() {
-            names = self.subscriber.as_ref().map_or_else(Vec::new, |it| it.names(interest));
+            names = self.subscriber.as_ref().map_or_else(Vec::new, |it| it.subscribed_names(interest));
             if names.is_empty() {
-                let left = count(self.told_count(interest));
-                wire.answers.push(&[word(name), Output::Nil, left], protocol);
+                let left = count_reply(self.reported_count(interest));
+                wire.replies.put_push(&[static_bulk(name), CallReply::Nil, left], protocol);
             }
         }
         for asked in names {
             match &mut self.subscriber {
-                Some(subscriber) if adds => subscriber.subscribe(interest, &asked),
+                Some(subscriber) if subscribes => subscriber.subscribe(interest, &asked),
                 Some(subscriber) => subscriber.unsubscribe(interest, &asked),
                 None => {}
             }
-            let left = count(self.told_count(interest));
-            wire.answers.push(&[word(name), Output::Bytes(asked), left], protocol);
-            if SMALL_BYTES < wire.answers.len() {
-                wire.send(0).await?;
+            let left = count_reply(self.reported_count(interest));
+            wire.replies.put_push(&[static_bulk(name), CallReply::Bytes(asked), left], protocol);
+            if SMALL_BYTES < wire.replies.len() {
+                wire.send_replies(0).await?;
             }
         }
-        let counts = Interest::ALL.map(|interest| self.count(interest));
+        let counts = SubscriptionKind::ALL.map(|interest| self.count(interest));
         if counts == [0; 3] {
             self.subscriber = None;
         }
-        let mut named = self.client.named();
+        let mut named = self.client.lock_details();
         (named.command, named.subscriptions) = (name, counts);
         Ok(())
     }
 
     /// Appends a batch of queued messages and returns their count. Earlier output must have been sent.
-    pub(super) fn write_replies(&mut self, answers: &mut Answers, protocol: Protocol) -> usize {
+    pub(super) fn write_messages(&mut self, replies: &mut ReplyBuffer, protocol: RespVersion) -> usize {
         let Some(subscriber) = &mut self.subscriber else { return 0 };
-        let rights = self.node.rights();
-        let Ok(rights) = rights.and_then(|it| subscriber.permit(it.as_ref()).map(|()| it)) else {
-            self.client.cut();
+        let rights = self.node.caller_rights();
+        let Ok(rights) = rights.and_then(|it| subscriber.reauthorize(it.as_ref()).map(|()| it)) else {
+            self.client.abort();
             return 0;
         };
-        let taken = subscriber.take(SMALL_BYTES);
-        for Delivery { message, pattern } in taken {
-            let Message { to, channel, payload, .. } = &**message;
+        let taken = subscriber.take_messages(SMALL_BYTES);
+        for MessageDelivery { message, pattern } in taken {
+            let PubSubMessage { to, channel, payload, .. } = &**message;
             if rights.as_ref().is_some_and(|rights| !rights.may_receive(channel, payload)) {
                 continue;
             }
-            let [channel, payload] = [channel, payload].map(|it| Output::Bytes(it.clone()));
+            let [channel, payload] = [channel, payload].map(|it| CallReply::Bytes(it.clone()));
             match (pattern, to) {
                 (Some(pattern), _) => {
-                    let pattern = Output::Bytes(pattern.clone());
-                    answers.push(&[word("pmessage"), pattern, channel, payload], protocol);
+                    let pattern = CallReply::Bytes(pattern.clone());
+                    replies.put_push(&[static_bulk("pmessage"), pattern, channel, payload], protocol);
                 }
-                (None, Interest::ShardChannel) => {
-                    answers.push(&[word("smessage"), channel, payload], protocol);
+                (None, SubscriptionKind::ShardChannel) => {
+                    replies.put_push(&[static_bulk("smessage"), channel, payload], protocol);
                 }
-                (None, Interest::Channel | Interest::Pattern) => {
-                    answers.push(&[word("message"), channel, payload], protocol);
+                (None, SubscriptionKind::Channel | SubscriptionKind::Pattern) => {
+                    replies.put_push(&[static_bulk("message"), channel, payload], protocol);
                 }
             }
         }
@@ -165,7 +156,7 @@ impl Subscriptions {
     /// Waits until there is a message or it is time to check the user's rights; for ever if there are no subscriptions.
     pub(super) async fn messages_ready(&self) {
         let Some(subscriber) = &self.subscriber else { return std::future::pending().await };
-        let has_user = self.client.named().user.is_some();
+        let has_user = self.client.lock_details().user.is_some();
         tokio::select! {
             biased;
             () = subscriber.messages_ready() => {}
@@ -174,6 +165,6 @@ impl Subscriptions {
     }
 }
 
-fn word(word: &'static str) -> Output {
-    Output::Bytes(Bytes::from_static(word.as_bytes()))
+fn static_bulk(arg: &'static str) -> CallReply {
+    CallReply::Bytes(Bytes::from_static(arg.as_bytes()))
 }

@@ -8,29 +8,29 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Slot};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::call::CROSSSLOT;
-use steadfast_state::entry::call::{Call, Output};
+use steadfast_state::entry::call::{CallReply, RedisCall};
 use steadfast_state::entry::request::Condition;
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::limit;
 use tokio::time::Instant;
 
-use super::parser::memory_bytes;
-use super::port::Port;
-use crate::listener::Reservation;
+use super::parser::args_memory_bytes;
+use super::port::RedisPortState;
+use crate::listener::MemoryReservation;
 
 /// Memory that a watched key takes besides its name.
 const WATCHED_MEMORY_BYTES: usize = 128;
-/// Room left for it in a log entry, besides its name.
+/// Bytes reserved for it in a log entry, besides its name.
 const WATCHED_ENTRY_BYTES: usize = 18;
 
 const TOO_LONG: &str = "the transaction is too long";
 const EARLIER_ERRORS: Failure =
-    Failure::fixed(FailureKind::Discarded, "Transaction discarded because of previous errors.");
-const WATCH_FAILED: Failure = Failure::fixed(
+    Failure::from_static(FailureKind::Discarded, "Transaction discarded because of previous errors.");
+const WATCH_FAILED: Failure = Failure::from_static(
     FailureKind::Discarded,
     "Transaction discarded because a WATCH before it failed; start again with WATCH",
 );
-const NO_MEMORY: Failure = Failure::fixed(
+const NO_MEMORY: Failure = Failure::from_static(
     FailureKind::Discarded,
     "Transaction discarded because the node has no memory left for open transactions; \
                          send it again, best in one pipeline",
@@ -38,13 +38,13 @@ const NO_MEMORY: Failure = Failure::fixed(
 
 /// A connection's watched keys, and its transaction if one is open.
 #[derive(Debug)]
-pub(super) struct Transaction {
-    queue: Option<Queue>,
+pub(super) struct MultiState {
+    queue: Option<MultiQueue>,
     watched: Vec<Condition>,
     /// The bytes of their names.
     watched_bytes: usize,
     failed_watches: FailedWatches,
-    parked: Reservation,
+    parked: MemoryReservation,
 }
 
 /// The `WATCH` commands that failed. Their keys are unguarded, so `EXEC` must not run.
@@ -56,13 +56,12 @@ enum FailedWatches {
     Several,
 }
 
-/// Commands of a transaction.
 #[derive(Debug, Default)]
-struct Queue {
-    calls: Vec<Call>,
+struct MultiQueue {
+    calls: Vec<RedisCall>,
     /// The name and function of each `FCALL`, with its index in `calls`: it runs the code as of `EXEC`.
     functions: Vec<(usize, Vec<Bytes>)>,
-    own: OwnCommands,
+    deferred: DeferredCommands,
     /// Their bytes in a log entry.
     entry_bytes: usize,
     memory_bytes: usize,
@@ -71,20 +70,18 @@ struct Queue {
 }
 
 /// Connection commands to run after the others, with the positions of their replies.
-pub(super) type OwnCommands = Vec<(usize, Vec<Bytes>)>;
+pub(super) type DeferredCommands = Vec<(usize, Vec<Bytes>)>;
 
-impl Transaction {
-    pub(super) fn none(port: &Port) -> Self {
-        let (failed_watches, parked) = (FailedWatches::None, port.capacity.parking());
+impl MultiState {
+    pub(super) fn new(port: &RedisPortState) -> Self {
+        let (failed_watches, parked) = (FailedWatches::None, port.capacity.new_parked_reservation());
         Self { queue: None, watched: Vec::new(), watched_bytes: 0, failed_watches, parked }
     }
 
-    /// Whether commands are being queued.
     pub(super) fn is_open(&self) -> bool {
         self.queue.is_some()
     }
 
-    /// Whether keys are watched.
     pub(super) fn is_watching(&self) -> bool {
         !self.watched.is_empty()
     }
@@ -92,23 +89,21 @@ impl Transaction {
     /// Returns about how large the reply to `EXEC` can be; 0 if it is short.
     pub(super) fn reply_bytes_max(&self) -> usize {
         let calls = self.queue.iter().flat_map(|queue| &queue.calls);
-        calls.map(Call::reply_bytes_max).sum::<usize>().min(limits::ANSWER_BYTES_MAX)
+        calls.map(RedisCall::reply_bytes_max).sum::<usize>().min(limits::REPLY_BYTES_MAX)
     }
 
-    /// Answers `MULTI`.
-    pub(super) fn begin(&mut self) -> Result<Output, Failure> {
+    pub(super) fn begin(&mut self) -> Result<CallReply, Failure> {
         if self.is_open() {
             return Err("MULTI calls can not be nested".into());
         }
-        self.queue = Some(Queue::default());
-        Ok(Output::Done)
+        self.queue = Some(MultiQueue::default());
+        Ok(CallReply::Done)
     }
 
-    /// Answers `DISCARD`.
-    pub(super) fn discard(&mut self) -> Result<Output, Failure> {
+    pub(super) fn discard(&mut self) -> Result<CallReply, Failure> {
         self.queue.take().ok_or("DISCARD without MULTI")?;
         self.unwatch();
-        Ok(Output::Done)
+        Ok(CallReply::Done)
     }
 
     pub(super) fn unwatch(&mut self) {
@@ -116,22 +111,20 @@ impl Transaction {
         self.failed_watches = FailedWatches::None;
     }
 
-    /// Dooms the open transaction, if any.
+    /// Aborts the open transaction, if any.
     pub(super) fn abort(&mut self) {
         self.abort_with(EARLIER_ERRORS);
     }
 
     fn abort_with(&mut self, why: Failure) {
         if let Some(queue) = &mut self.queue {
-            *queue = Queue { aborted: queue.aborted.take().or(Some(why)), ..Queue::default() };
+            *queue = MultiQueue { aborted: queue.aborted.take().or(Some(why)), ..MultiQueue::default() };
         }
     }
 
-    /// Returns the room that the watched keys leave in a log entry.
+    /// Returns the bytes that the watched keys leave in a log entry.
     fn calls_bytes_max(&self) -> usize {
-        limits::TRANSACTION_BYTES_MAX
-            - self.watched_bytes
-            - WATCHED_ENTRY_BYTES * self.watched.len()
+        limits::TRANSACTION_BYTES_MAX - self.watched_bytes - WATCHED_ENTRY_BYTES * self.watched.len()
     }
 
     fn memory_bytes(&self) -> usize {
@@ -140,30 +133,27 @@ impl Transaction {
     }
 
     /// Counts its memory in the parked budget, and returns the bytes that do not fit there.
-    pub(super) fn park(&mut self) -> usize {
+    pub(super) fn park_memory(&mut self) -> usize {
         let bytes = self.memory_bytes();
         if self.parked.try_resize(bytes) { 0 } else { bytes - self.parked.bytes() }
     }
 
     /// Parks it, or else frees its commands.
     pub(super) fn park_or_abort(&mut self) {
-        if 0 < self.park() {
+        if 0 < self.park_memory() {
             self.abort_with(NO_MEMORY);
         }
     }
 
-    /// Answers `WATCH`.
-    pub(super) async fn watch(&mut self, port: &Port, keys: &[Bytes]) -> Result<(), Failure> {
-        self.add_watched(port, keys).await.inspect_err(|_| self.watch_failed(keys))?;
-        if self.failed_watches != FailedWatches::None
-            && self.failed_watches == FailedWatches::One(hash(keys))
-        {
+    pub(super) async fn watch(&mut self, port: &RedisPortState, keys: &[Bytes]) -> Result<(), Failure> {
+        self.add_watched(port, keys).await.inspect_err(|_| self.record_failed_watch(keys))?;
+        if self.failed_watches != FailedWatches::None && self.failed_watches == FailedWatches::One(hash_keys(keys)) {
             self.failed_watches = FailedWatches::None;
         }
         Ok(())
     }
 
-    async fn add_watched(&mut self, port: &Port, keys: &[Bytes]) -> Result<(), Failure> {
+    async fn add_watched(&mut self, port: &RedisPortState, keys: &[Bytes]) -> Result<(), Failure> {
         for key in keys {
             // The first sight of a key counts.
             if self.watched.iter().any(|watched| watched.key.as_bytes() == key) {
@@ -173,7 +163,7 @@ impl Transaction {
                 return Err("too many keys are watched".into());
             }
             let key = Key::try_from(Bytes::copy_from_slice(key))?;
-            let (key_bytes, slot) = (key.as_bytes().len(), Slot::of(&key));
+            let (key_bytes, slot) = (key.as_bytes().len(), Slot::for_key(&key));
             if !self.parked.try_resize(self.memory_bytes() + key_bytes + WATCHED_MEMORY_BYTES) {
                 return Err(Failure::custom(
                     "OOM the node has no memory left for watched keys; watch fewer, or try again later",
@@ -181,39 +171,39 @@ impl Transaction {
             }
             let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
             let watched = port.node.watch_key(key, deadline).await;
-            self.watched.push(watched.map_err(|error| port.failure(&error, Some(slot), false))?);
+            self.watched.push(watched.map_err(|error| port.error_reply(&error, Some(slot), false))?);
             self.watched_bytes += key_bytes;
         }
         Ok(())
     }
 
-    pub(super) fn watch_failed(&mut self, keys: &[Bytes]) {
-        let this = FailedWatches::One(hash(keys));
+    pub(super) fn record_failed_watch(&mut self, keys: &[Bytes]) {
+        let this = FailedWatches::One(hash_keys(keys));
         let is_only = [FailedWatches::None, this].contains(&self.failed_watches);
         self.failed_watches = if is_only { this } else { FailedWatches::Several };
     }
 
     /// Queues a command of the open transaction: its call, or else its words for the connection to answer.
-    pub(super) fn enqueue(&mut self, call: Option<Call>, words: &[Bytes]) -> Result<(), Failure> {
+    pub(super) fn enqueue(&mut self, call: Option<RedisCall>, args: &[Bytes]) -> Result<(), Failure> {
         let calls_bytes_max = self.calls_bytes_max();
         let queue = self.queue.as_mut().ok_or("there is no transaction")?;
         if queue.aborted.is_some() {
             return Ok(());
         }
-        let place = queue.calls.len() + queue.own.len();
-        let own_bytes = || words.iter().map(Bytes::len).sum();
-        queue.entry_bytes += call.as_ref().map_or_else(own_bytes, Call::bytes);
+        let place = queue.calls.len() + queue.deferred.len();
+        let own_bytes = || args.iter().map(Bytes::len).sum();
+        queue.entry_bytes += call.as_ref().map_or_else(own_bytes, RedisCall::encoded_bytes);
         if place == limits::BATCH_CALLS_MAX || calls_bytes_max < queue.entry_bytes {
             return Err(TOO_LONG.into());
         }
-        queue.memory_bytes += memory_bytes(call.as_ref().map_or(words, |call| &call.words));
-        if call.is_some() && is_fcall(&words[0]) {
-            queue.functions.push((queue.calls.len(), copied(&words[..2])));
-            queue.memory_bytes += memory_bytes(&words[..2]);
+        queue.memory_bytes += args_memory_bytes(call.as_ref().map_or(args, |call| &call.args));
+        if call.is_some() && is_fcall(&args[0]) {
+            queue.functions.push((queue.calls.len(), deep_copy_args(&args[..2])));
+            queue.memory_bytes += args_memory_bytes(&args[..2]);
         }
         match call {
             Some(call) => queue.calls.push(call),
-            None => queue.own.push((place, copied(words))),
+            None => queue.deferred.push((place, deep_copy_args(args))),
         }
         Ok(())
     }
@@ -222,10 +212,10 @@ impl Transaction {
     /// has changed.
     pub(super) async fn exec(
         &mut self,
-        port: &Port,
+        port: &RedisPortState,
         node: &Node,
-    ) -> Result<Option<(Vec<Output>, OwnCommands)>, Failure> {
-        let Queue { mut calls, functions, own, aborted, .. } =
+    ) -> Result<Option<(Vec<CallReply>, DeferredCommands)>, Failure> {
+        let MultiQueue { mut calls, functions, deferred, aborted, .. } =
             self.queue.take().ok_or("EXEC without MULTI")?;
         let is_unguarded = self.failed_watches != FailedWatches::None;
         let calls_bytes_max = self.calls_bytes_max();
@@ -235,30 +225,25 @@ impl Transaction {
             return Err(why);
         }
         if calls.is_empty() && watched.is_empty() {
-            return Ok(Some((Vec::new(), own)));
+            return Ok(Some((Vec::new(), deferred)));
         }
         if !functions.is_empty() {
             port.sync_libraries().await?;
             reload_functions(node, &mut calls, functions, calls_bytes_max).map_err(|why| {
-                Failure::new(
-                    FailureKind::Discarded,
-                    format!("Transaction discarded because of: {why}"),
-                )
+                Failure::new(FailureKind::Discarded, format!("Transaction discarded because of: {why}"))
             })?;
         }
         let keys = watched.iter().map(|watched| watched.key.as_bytes());
-        let slots = keys.chain(calls.iter().flat_map(Call::keys)).map(Slot::of_bytes);
+        let slots = keys.chain(calls.iter().flat_map(RedisCall::keys)).map(Slot::for_key_bytes);
         let slots: BTreeSet<Slot> = slots.collect();
-        if 1 < slots.len() && !port.node.keeps_keys_together() {
-            return Err(
-                CROSSSLOT.followed_by(": give them a common {tag}, or send them without MULTI")
-            );
+        if 1 < slots.len() && !port.node.allows_cross_slot() {
+            return Err(CROSSSLOT.with_suffix(": give them a common {tag}, or send them without MULTI"));
         }
         let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
-        match node.transact(watched, calls, deadline).await {
-            Ok(Some(outputs)) => limit::aborted(&outputs).map_or(Ok(Some((outputs, own))), Err),
+        match node.exec_transaction(watched, calls, deadline).await {
+            Ok(Some(outputs)) => limit::find_abort_error(&outputs).map_or(Ok(Some((outputs, deferred))), Err),
             Ok(None) => Ok(None),
-            Err(error) => Err(port.failure(&error, slots.first().copied(), true)),
+            Err(error) => Err(port.error_reply(&error, slots.first().copied(), true)),
         }
     }
 }
@@ -266,14 +251,14 @@ impl Transaction {
 /// Replaces the code of queued `FCALL`s by the current one.
 fn reload_functions(
     node: &Node,
-    calls: &mut [Call],
+    calls: &mut [RedisCall],
     functions: Vec<(usize, Vec<Bytes>)>,
     calls_bytes_max: usize,
 ) -> Result<(), Failure> {
-    let mut bytes: usize = calls.iter().map(Call::bytes).sum();
+    let mut bytes: usize = calls.iter().map(RedisCall::encoded_bytes).sum();
     for (index, head) in functions {
-        let call = node.parse(&head[0], [&head[1..], &calls[index].words[1..]].concat())?;
-        bytes = bytes - calls[index].bytes() + call.bytes();
+        let call = node.parse_call(&head[0], [&head[1..], &calls[index].args[1..]].concat())?;
+        bytes = bytes - calls[index].encoded_bytes() + call.encoded_bytes();
         if calls_bytes_max < bytes {
             return Err(TOO_LONG.into());
         }
@@ -283,15 +268,15 @@ fn reload_functions(
 }
 
 /// Copies words that are kept: slices would pin whole read buffers.
-pub(super) fn copied(words: &[Bytes]) -> Vec<Bytes> {
-    words.iter().map(|word| Bytes::copy_from_slice(word)).collect()
+pub(super) fn deep_copy_args(args: &[Bytes]) -> Vec<Bytes> {
+    args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect()
 }
 
 pub(super) fn is_fcall(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"FCALL") || name.eq_ignore_ascii_case(b"FCALL_RO")
 }
 
-fn hash(keys: &[Bytes]) -> u64 {
+fn hash_keys(keys: &[Bytes]) -> u64 {
     let mut hasher = DefaultHasher::new();
     keys.hash(&mut hasher);
     hasher.finish()

@@ -17,12 +17,12 @@ use steadfast_codec::limits;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::capacity::Held;
-use super::clients::{Client, Disconnected};
-use super::parser::{Parser, ProtocolError, Request, memory_bytes};
-use super::reply::Answers;
+use super::capacity::ConnectionMemory;
+use super::clients::{RedisClientDisconnected, RedisClientInfo};
+use super::parser::{RespParser, RespProtocolError, RespRequest, args_memory_bytes};
+use super::reply::ReplyBuffer;
 use crate::listener::{
-    READ_BYTES, SMALL_BYTES, STALL_CHECK_INTERVAL, WRITE_TIMEOUT, linger, read_through_scratch,
+    READ_BYTES, SMALL_BYTES, STALL_CHECK_INTERVAL, WRITE_TIMEOUT, drain_before_close, read_via_shared_buffer,
 };
 
 /// How long the rest of a pipeline may lag behind its start: enough for TCP to resend a lost segment.
@@ -34,12 +34,12 @@ const LINGER_READS_MAX: u64 = 100;
 
 /// A client's socket and buffers.
 #[derive(Debug)]
-pub(super) struct Wire<S> {
+pub(super) struct RedisSocket<S> {
     stream: S,
-    pub(super) client: Arc<Client>,
+    pub(super) client: Arc<RedisClientInfo>,
     input: BytesMut,
-    pub(super) answers: Answers,
-    pub(super) held: Held,
+    pub(super) replies: ReplyBuffer,
+    pub(super) memory: ConnectionMemory,
     /// Whether a write of the current pipeline was or may have been applied.
     pub(super) has_written: bool,
     /// When input last arrived.
@@ -50,19 +50,19 @@ pub(super) struct Wire<S> {
 
 /// Pipelined commands, and the protocol error that follows them, if any.
 #[derive(Debug, Default)]
-pub(super) struct Received {
-    pub(super) requests: Vec<Request>,
-    pub(super) broken: Option<ProtocolError>,
+pub(super) struct ParsedPipeline {
+    pub(super) requests: Vec<RespRequest>,
+    pub(super) error: Option<RespProtocolError>,
 }
 
-impl<S: AsyncRead + Unpin> Wire<S> {
-    pub(super) fn new(stream: S, client: Arc<Client>, held: Held) -> Self {
+impl<S: AsyncRead + Unpin> RedisSocket<S> {
+    pub(super) fn new(stream: S, client: Arc<RedisClientInfo>, memory: ConnectionMemory) -> Self {
         Self {
             stream,
             client,
             input: BytesMut::new(),
-            answers: Answers::default(),
-            held,
+            replies: ReplyBuffer::default(),
+            memory,
             has_written: false,
             read_at: Instant::now(),
             is_done: false,
@@ -70,32 +70,32 @@ impl<S: AsyncRead + Unpin> Wire<S> {
     }
 
     /// Whether all input has been parsed.
-    pub(super) fn is_drained(&self) -> bool {
+    pub(super) fn is_input_consumed(&self) -> bool {
         self.input.is_empty()
     }
 
     /// Parses as many buffered commands as there is memory for; one at a time before login, since the first may
     /// authenticate the client.
-    pub(super) fn parse(&mut self, parser: &mut Parser, needs_login: bool) -> Received {
-        let mut received = Received::default();
+    pub(super) fn parse_buffered(&mut self, parser: &mut RespParser, needs_login: bool) -> ParsedPipeline {
+        let mut received = ParsedPipeline::default();
         let most = if needs_login { 1 } else { limits::BATCH_CALLS_MAX };
         while received.requests.len() < most {
-            let room_bytes = self.held.command_room_bytes();
-            match parser.next(&mut self.input, needs_login, room_bytes) {
+            let room_bytes = self.memory.spare_command_bytes();
+            match parser.parse_next(&mut self.input, needs_login, room_bytes) {
                 Ok(Some(request)) => {
-                    if let Request::Command(words) = &request {
-                        self.held.count_command(memory_bytes(words));
+                    if let RespRequest::Command(args) = &request {
+                        self.memory.count_command(args_memory_bytes(args));
                     }
                     received.requests.push(request);
                 }
                 Ok(None) => {
                     let needed_bytes = parser.needed_bytes();
-                    if needed_bytes <= room_bytes || !self.held.try_receive(needed_bytes) {
+                    if needed_bytes <= room_bytes || !self.memory.try_reserve_input(needed_bytes) {
                         break;
                     }
                 }
                 Err(error) => {
-                    received.broken = Some(error);
+                    received.error = Some(error);
                     break;
                 }
             }
@@ -109,18 +109,18 @@ impl<S: AsyncRead + Unpin> Wire<S> {
 
     /// Waits for more input and returns its length; 0 if there is a message to push, or if it is time to check for a
     /// stall. Fails at the end of input.
-    pub(super) async fn read(
+    pub(super) async fn read_input(
         &mut self,
         lacking: usize,
         messages_ready: impl Future<Output = ()>,
-    ) -> Result<usize, Disconnected> {
+    ) -> Result<usize, RedisClientDisconnected> {
         if self.is_done {
-            return Err(Disconnected);
+            return Err(RedisClientDisconnected);
         }
-        let Self { stream, input, client, held, .. } = self;
+        let Self { stream, input, client, memory, .. } = self;
         let read = async {
             if lacking == 0 || input.len() + lacking <= READ_BYTES {
-                return read_through_scratch(stream, |read| input.extend_from_slice(read)).await;
+                return read_via_shared_buffer(stream, |read| input.extend_from_slice(read)).await;
             }
             // A long argument ends its buffer, so that later commands do not keep that alive.
             input.reserve(lacking);
@@ -128,31 +128,28 @@ impl<S: AsyncRead + Unpin> Wire<S> {
         };
         tokio::select! {
             biased;
-            read = read => read.ok().filter(|bytes| 0 < *bytes).ok_or(Disconnected),
-            () = client.must_leave() => Err(Disconnected),
+            read = read => read.ok().filter(|bytes| 0 < *bytes).ok_or(RedisClientDisconnected),
+            () = client.wait_for_close() => Err(RedisClientDisconnected),
             () = messages_ready => Ok(0),
-            () = async { sleep(STALL_CHECK_INTERVAL).await }, if !held.is_empty() => Ok(0),
+            () = async { sleep(STALL_CHECK_INTERVAL).await }, if !memory.is_empty() => Ok(0),
         }
     }
 
     /// Checks whether the unsent replies are the last of their pipeline, and if so whether it may be resent.
-    pub(super) async fn detect_end_of_pipeline(&mut self, parser: &Parser) {
-        let may_retry = self.answers.has_retry_codes() && !self.has_written;
+    pub(super) async fn detect_end_of_pipeline(&mut self, parser: &RespParser) {
+        let may_retry = self.replies.has_retry_codes() && !self.has_written;
         if !(may_retry || self.has_written) || !parser.is_idle() || !self.input.is_empty() {
             return;
         }
         let Self { stream, input, .. } = self;
-        let more = read_through_scratch(stream, |read| input.extend_from_slice(read));
-        let more = if may_retry {
-            timeout_at(self.read_at + PIPELINE_GAP_MAX, more).await.ok()
-        } else {
-            more.now_or_never()
-        };
+        let more = read_via_shared_buffer(stream, |read| input.extend_from_slice(read));
+        let more =
+            if may_retry { timeout_at(self.read_at + PIPELINE_GAP_MAX, more).await.ok() } else { more.now_or_never() };
         // The next read meets an error, or the end of input, again.
         if matches!(more, Some(Ok(1..))) {
             self.read_at = Instant::now();
         } else if may_retry {
-            self.answers.allow_retry();
+            self.replies.restore_retry_codes();
         } else {
             self.has_written = false;
         }
@@ -160,37 +157,37 @@ impl<S: AsyncRead + Unpin> Wire<S> {
 
     /// Returns when a client that is waiting for a reply disconnects. Input is buffered meanwhile, up to the
     /// small-buffer limit; if a client sends more than that, its disconnect goes unnoticed.
-    pub(super) async fn gone(&mut self) -> Disconnected {
+    pub(super) async fn wait_for_disconnect(&mut self) -> RedisClientDisconnected {
         let Self { stream, input, .. } = self;
         while input.len() < SMALL_BYTES {
-            let read = read_through_scratch(stream, |read| input.extend_from_slice(read)).await;
+            let read = read_via_shared_buffer(stream, |read| input.extend_from_slice(read)).await;
             if !matches!(read, Ok(1..)) {
-                return Disconnected;
+                return RedisClientDisconnected;
             }
         }
         pending().await
     }
 }
 
-impl<S: AsyncWrite + Unpin> Wire<S> {
+impl<S: AsyncWrite + Unpin> RedisSocket<S> {
     /// Sends all replies, keeping `kept` bytes reserved for later ones. Fails if the client stops reading for too long,
     /// or is disconnected.
-    pub(super) async fn send(&mut self, kept: usize) -> Result<(), Disconnected> {
-        while !self.answers.is_empty() {
-            let mut sending = pin!(self.answers.send(&mut self.stream));
+    pub(super) async fn send_replies(&mut self, kept: usize) -> Result<(), RedisClientDisconnected> {
+        while !self.replies.is_empty() {
+            let mut sending = pin!(self.replies.write_some(&mut self.stream));
             let mut stalled = Duration::ZERO;
             loop {
                 let started = Instant::now();
                 let bytes = tokio::select! {
                     biased;
-                    sent = &mut sending => sent.or(Err(Disconnected))?,
-                    () = self.client.cut_off() => return Err(Disconnected),
+                    sent = &mut sending => sent.or(Err(RedisClientDisconnected))?,
+                    () = self.client.wait_for_abort() => return Err(RedisClientDisconnected),
                     () = async { sleep(STALL_CHECK_INTERVAL).await } => 0,
                 };
-                self.held.transferred(bytes, started.elapsed());
-                if self.held.is_stalling() || WRITE_TIMEOUT <= stalled {
+                self.memory.record_transfer(bytes, started.elapsed());
+                if self.memory.is_stalling() || WRITE_TIMEOUT <= stalled {
                     tracing::debug!(address = %self.client.address(), "reads too slowly");
-                    return Err(Disconnected);
+                    return Err(RedisClientDisconnected);
                 }
                 if 0 < bytes {
                     break;
@@ -198,30 +195,30 @@ impl<S: AsyncWrite + Unpin> Wire<S> {
                 stalled += STALL_CHECK_INTERVAL;
             }
         }
-        self.held.keep(kept);
-        self.is_done = self.client.is_dismissed();
+        self.memory.try_reserve_replies(kept);
+        self.is_done = self.client.must_close();
         Ok(())
     }
 
-    /// Does the same if the replies are large.
-    pub(super) async fn send_if_large(&mut self, kept: usize) -> Result<(), Disconnected> {
-        if SMALL_BYTES < self.answers.len() { self.send(kept).await } else { Ok(()) }
+    /// Sends the replies if they are large.
+    pub(super) async fn send_if_large(&mut self, kept: usize) -> Result<(), RedisClientDisconnected> {
+        if SMALL_BYTES < self.replies.len() { self.send_replies(kept).await } else { Ok(()) }
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> RedisSocket<S> {
     /// Ends the connection. With TLS this sends close_notify; without that the client would see it as broken.
-    pub(super) async fn close(&mut self) -> Result<(), Disconnected> {
+    pub(super) async fn close(&mut self) -> Result<(), RedisClientDisconnected> {
         timeout(CLOSE_TIMEOUT, self.stream.shutdown())
             .await
-            .or(Err(Disconnected))?
-            .or(Err(Disconnected))
+            .or(Err(RedisClientDisconnected))?
+            .or(Err(RedisClientDisconnected))
     }
 
     /// Shuts down the write side, and drains input until the client goes quiet.
     pub(super) async fn drain_input(&mut self) {
         if self.stream.shutdown().await.is_ok() {
-            linger(&mut self.stream, LINGER_READS_MAX).await;
+            drain_before_close(&mut self.stream, LINGER_READS_MAX).await;
         }
     }
 }

@@ -19,44 +19,41 @@ use steadfast_raft::sys::clock::{Clock, SystemClock};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
-use super::verifier::NodeVerifier;
+use super::verifier::PeerCertVerifier;
 use crate::config::{ConfigError, TlsSettings};
 
-/// Seconds of a day.
 pub(super) const DAY_S: u64 = 24 * 60 * 60;
 
 /// The contents of all files, to detect changes.
 #[derive(PartialEq, Eq)]
-pub(super) struct Files {
+pub(super) struct TlsFileContents {
     certificate: Vec<u8>,
     key: Vec<u8>,
     ca: Vec<u8>,
 }
 
-/// What handshakes need.
 #[derive(Debug)]
-pub(super) struct Certificates {
+pub(super) struct TlsConfigs {
     /// For clients that connect.
     pub(super) clients: Arc<ServerConfig>,
     /// For nodes that connect.
     pub(super) peers: Arc<ServerConfig>,
     /// For nodes that this one connects to.
-    pub(super) dialled: Arc<ClientConfig>,
+    pub(super) outbound: Arc<ClientConfig>,
     /// When this node's certificate expires, in Unix seconds.
     pub(super) expires_s: u64,
 }
 
-impl fmt::Debug for Files {
+impl fmt::Debug for TlsFileContents {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Files(secret)")
     }
 }
 
-impl Files {
+impl TlsFileContents {
     pub(super) fn read(settings: &TlsSettings) -> Result<Self, ConfigError> {
         let read = |key, path: &Path| {
-            std::fs::read(path)
-                .map_err(|why| refuse(key, path, format!("it cannot be read: {why}")))
+            std::fs::read(path).map_err(|why| tls_file_error(key, path, format!("it cannot be read: {why}")))
         };
         Ok(Self {
             certificate: read("tls_cert", &settings.cert)?,
@@ -65,41 +62,39 @@ impl Files {
         })
     }
 
-    /// Validates the files and builds the TLS configurations.
-    pub(super) fn check(&self, settings: &TlsSettings) -> Result<Certificates, ConfigError> {
+    pub(super) fn build_configs(&self, settings: &TlsSettings) -> Result<TlsConfigs, ConfigError> {
         let provider = provider();
         let (cert, key, ca) = (&settings.cert, &settings.key, &settings.ca);
-        let chain = certificates("tls_cert", cert, &self.certificate)?;
-        let secret = PrivateKeyDer::from_pem_slice(&self.key).map_err(|_no_key| {
-            refuse("tls_key", key, "it holds no PEM private key (BEGIN PRIVATE KEY)")
-        })?;
+        let chain = parse_certificates("tls_cert", cert, &self.certificate)?;
+        let secret = PrivateKeyDer::from_pem_slice(&self.key)
+            .map_err(|_no_key| tls_file_error("tls_key", key, "it holds no PEM private key (BEGIN PRIVATE KEY)"))?;
         let mut roots = RootCertStore::empty();
-        for root in certificates("tls_ca", ca, &self.ca)? {
+        for root in parse_certificates("tls_ca", ca, &self.ca)? {
             let why = "it holds a certificate that is not valid as a CA";
-            roots.add(root).map_err(|error| refuse("tls_ca", ca, format!("{why}: {error}")))?;
+            roots.add(root).map_err(|error| tls_file_error("tls_ca", ca, format!("{why}: {error}")))?;
         }
         let roots = Arc::new(roots);
         let expires_s = expiry_s(&chain[0])
-            .ok_or_else(|| refuse("tls_cert", cert, "its first certificate is malformed"))?;
-        check_own(&chain, &roots, &provider, settings, expires_s)?;
+            .ok_or_else(|| tls_file_error("tls_cert", cert, "its first certificate is malformed"))?;
+        verify_own_certificate(&chain, &roots, &provider, settings, expires_s)?;
         let own = CertifiedKey::from_der(chain, secret, &provider).map_err(|error| {
             let why = if matches!(error, Error::InconsistentKeys(_)) {
                 format!("it does not match the certificate in {}", cert.display())
             } else {
                 format!("it cannot be used: {error}")
             };
-            refuse("tls_key", key, why)
+            tls_file_error("tls_key", key, why)
         })?;
         let own = Arc::new(SingleCertAndKey::from(own));
-        let failed = |error: Error| refuse("tls_cert", cert, format!("it cannot be used: {error}"));
-        let verifier = if settings.client_certs {
+        let failed = |error: Error| tls_file_error("tls_cert", cert, format!("it cannot be used: {error}"));
+        let verifier = if settings.requires_client_certs {
             let roots = Arc::clone(&roots);
             let made = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider));
-            made.build().map_err(|error| refuse("tls_ca", ca, error.to_string()))?
+            made.build().map_err(|error| tls_file_error("tls_ca", ca, error.to_string()))?
         } else {
             Arc::new(NoClientAuth)
         };
-        let members = Arc::new(NodeVerifier::new(roots, &provider));
+        let members = Arc::new(PeerCertVerifier::new(roots, &provider));
         let clients = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(failed)?
@@ -108,7 +103,7 @@ impl Files {
         let peers = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
             .map_err(failed)?
-            .with_client_cert_verifier(Arc::<NodeVerifier>::clone(&members))
+            .with_client_cert_verifier(Arc::<PeerCertVerifier>::clone(&members))
             .with_cert_resolver(Arc::<SingleCertAndKey>::clone(&own));
         let dialled = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
@@ -116,17 +111,11 @@ impl Files {
             .dangerous()
             .with_custom_certificate_verifier(members)
             .with_client_cert_resolver(own);
-        Ok(Certificates {
-            clients: Arc::new(clients),
-            peers: Arc::new(peers),
-            dialled: Arc::new(dialled),
-            expires_s,
-        })
+        Ok(TlsConfigs { clients: Arc::new(clients), peers: Arc::new(peers), outbound: Arc::new(dialled), expires_s })
     }
 }
 
-/// Warns if other users can read the key.
-pub(super) fn check_permissions(settings: &TlsSettings) {
+pub(super) fn warn_if_key_readable(settings: &TlsSettings) {
     let key = settings.key.display();
     // Its group is often that of the service.
     if std::fs::metadata(&settings.key).is_ok_and(|metadata| metadata.mode() & 0o007 != 0) {
@@ -134,17 +123,14 @@ pub(super) fn check_permissions(settings: &TlsSettings) {
     }
 }
 
-/// Returns the time, as certificates count it.
+/// Returns the time in Unix seconds.
 pub(super) fn now_s() -> u64 {
     SystemClock.wall_ms() / 1_000
 }
 
 /// Checks this node's own certificate as its peers will.
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "what may be wrong with a certificate has no end"
-)]
-fn check_own(
+#[expect(clippy::wildcard_enum_match_arm, reason = "what may be wrong with a certificate has no end")]
+fn verify_own_certificate(
     chain: &[CertificateDer<'_>],
     roots: &RootCertStore,
     provider: &CryptoProvider,
@@ -154,43 +140,39 @@ fn check_own(
     let now_s = now_s();
     let algorithms = provider.signature_verification_algorithms.all;
     let now = UnixTime::since_unix_epoch(Duration::from_secs(now_s));
-    let checked = ParsedCertificate::try_from(&chain[0]).and_then(|own| {
-        verify_server_cert_signed_by_trust_anchor(&own, roots, &chain[1..], now, algorithms)
-    });
+    let checked = ParsedCertificate::try_from(&chain[0])
+        .and_then(|own| verify_server_cert_signed_by_trust_anchor(&own, roots, &chain[1..], now, algorithms));
     let Err(error) = checked else { return Ok(()) };
     let why = match error {
         _ if expires_s < now_s => {
             let days = (now_s - expires_s) / DAY_S;
             format!("it expired {days} days ago; replace it")
         }
-        Error::InvalidCertificate(
-            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
-        ) => "it is not valid yet; is this machine's clock right?".to_owned(),
+        Error::InvalidCertificate(CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. }) => {
+            "it is not valid yet; is this machine's clock right?".to_owned()
+        }
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => format!(
             "it is not signed by any CA in {}; append any intermediate certificates to its file",
             settings.ca.display()
         ),
         Error::InvalidCertificate(
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
-        ) => {
-            "it is a client certificate: a node needs a server one (extended key usage serverAuth)"
-                .to_owned()
-        }
+        ) => "it is a client certificate: a node needs a server one (extended key usage serverAuth)".to_owned(),
         error => format!("other nodes will not trust it: {error}"),
     };
-    Err(refuse("tls_cert", &settings.cert, why))
+    Err(tls_file_error("tls_cert", &settings.cert, why))
 }
 
 /// Reads all certificates of a file, one at least.
-fn certificates(
+fn parse_certificates(
     key: &'static str,
     path: &Path,
     text: &[u8],
 ) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
     let read = CertificateDer::pem_slice_iter(text).collect::<Result<Vec<_>, _>>();
-    let read = read.map_err(|error| refuse(key, path, format!("it is not valid PEM: {error}")))?;
+    let read = read.map_err(|error| tls_file_error(key, path, format!("it is not valid PEM: {error}")))?;
     if read.is_empty() {
-        return Err(refuse(key, path, "it holds no PEM certificate (BEGIN CERTIFICATE)"));
+        return Err(tls_file_error(key, path, "it holds no PEM certificate (BEGIN CERTIFICATE)"));
     }
     Ok(read)
 }
@@ -201,6 +183,6 @@ fn expiry_s(certificate: &CertificateDer<'_>) -> Option<u64> {
     Some(certificate.tbs_certificate().validity().not_after.to_unix_duration().as_secs())
 }
 
-fn refuse(key: &'static str, path: &Path, why: impl Into<String>) -> ConfigError {
-    ConfigError::Refused { key, value: path.display().to_string(), allowed: why.into() }
+fn tls_file_error(key: &'static str, path: &Path, why: impl Into<String>) -> ConfigError {
+    ConfigError::InvalidValue { key, value: path.display().to_string(), allowed: why.into() }
 }

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::config::{ConfigError, TlsSettings};
-use files::{Certificates, DAY_S, Files};
+use files::{DAY_S, TlsConfigs, TlsFileContents};
 
 mod files;
 pub(crate) mod peers;
@@ -32,10 +32,10 @@ mod stream;
 mod tests;
 mod verifier;
 
-pub(crate) use stream::{ReadHalf, Stream};
+pub(crate) use stream::{MaybeTlsReadHalf, MaybeTlsStream};
 
-/// What the first message of a handshake begins with.
-const HANDSHAKE: u8 = 0x16;
+/// The first byte of a TLS handshake.
+const HANDSHAKE_RECORD_TYPE: u8 = 0x16;
 /// How long a handshake may take once it has begun.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the files are checked for changes.
@@ -44,108 +44,102 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const WARNING_DAYS: u64 = 30;
 const WARNING_INTERVAL: Duration = Duration::from_secs(DAY_S);
 
-/// Whose connections a port takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Port {
+pub(crate) enum TlsPortKind {
     Clients,
     Peers,
 }
 
-/// Makes handshakes. Cheap to clone.
+/// Performs TLS. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Tls(Arc<Inner>);
+pub(crate) struct TlsContext(Arc<TlsContextInner>);
 
 #[derive(Debug)]
-struct Inner {
+struct TlsContextInner {
     settings: TlsSettings,
-    current: RwLock<Arc<Certificates>>,
+    current: RwLock<Arc<TlsConfigs>>,
     /// What the files held when they were last read, if they could be.
-    seen: Mutex<Option<Files>>,
+    last_read: Mutex<Option<TlsFileContents>>,
 }
 
-impl Tls {
+impl TlsContext {
     /// Loads the files, and fails unless they match each other.
     pub(crate) fn load(settings: TlsSettings) -> Result<Self, ConfigError> {
-        files::check_permissions(&settings);
-        let files = Files::read(&settings)?;
-        let current = RwLock::new(Arc::new(files.check(&settings)?));
-        Ok(Self(Arc::new(Inner { settings, current, seen: Mutex::new(Some(files)) })))
+        files::warn_if_key_readable(&settings);
+        let files = TlsFileContents::read(&settings)?;
+        let current = RwLock::new(Arc::new(files.build_configs(&settings)?));
+        Ok(Self(Arc::new(TlsContextInner { settings, current, last_read: Mutex::new(Some(files)) })))
     }
 
     /// Reads the files again when they change, and warns weeks before the certificate expires.
-    pub(crate) fn keep_fresh(&self) {
-        drop(spawn(keep_fresh(self.clone())));
+    pub(crate) fn spawn_reloader(&self) {
+        drop(spawn(reload_loop(self.clone())));
     }
 
-    /// Whether connections without TLS are served, too.
-    pub(crate) fn takes_plain(&self) -> bool {
+    pub(crate) fn allows_plaintext(&self) -> bool {
         self.0.settings.optional
     }
 
     /// Performs the server handshake if the client starts one. A plaintext connection is returned
     /// as is, so it can be sent an error if TLS is required.
-    pub(crate) async fn accept(&self, stream: TcpStream, port: Port) -> io::Result<Stream> {
+    pub(crate) async fn accept(&self, stream: TcpStream, port: TlsPortKind) -> io::Result<MaybeTlsStream> {
         let mut first = [0];
         if stream.peek(&mut first).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        if first != [HANDSHAKE] {
-            if port == Port::Peers && !self.takes_plain() {
-                let why =
-                    "it does not use TLS, which this node requires of peers: check its --tls-cert";
+        if first != [HANDSHAKE_RECORD_TYPE] {
+            if port == TlsPortKind::Peers && !self.allows_plaintext() {
+                let why = "it does not use TLS, which this node requires of peers: check its --tls-cert";
                 return Err(io::Error::other(why));
             }
-            return Ok(Stream::Plain(stream));
+            return Ok(MaybeTlsStream::Plain(stream));
         }
         let current = self.current();
         let config = match port {
-            Port::Clients => &current.clients,
-            Port::Peers => &current.peers,
+            TlsPortKind::Clients => &current.clients,
+            TlsPortKind::Peers => &current.peers,
         };
-        let accepting = TlsAcceptor::from(Arc::clone(config)).accept(Stream::Plain(stream));
+        let accepting = TlsAcceptor::from(Arc::clone(config)).accept(MaybeTlsStream::Plain(stream));
         let stream = timeout(HANDSHAKE_TIMEOUT, accepting).await??;
-        Ok(Stream::Encrypted(Box::new(TlsStream::Server(stream))))
+        Ok(MaybeTlsStream::Encrypted(Box::new(TlsStream::Server(stream))))
     }
 
-    /// Performs the client handshake with a peer.
-    async fn connect(&self, stream: TcpStream) -> io::Result<Stream> {
-        let connector = TlsConnector::from(Arc::clone(&self.current().dialled));
+    async fn connect(&self, stream: TcpStream) -> io::Result<MaybeTlsStream> {
+        let connector = TlsConnector::from(Arc::clone(&self.current().outbound));
         let nobody = ServerName::from(stream.peer_addr()?.ip());
-        let stream = connector.connect(nobody, Stream::Plain(stream)).await?;
-        Ok(Stream::Encrypted(Box::new(TlsStream::Client(stream))))
+        let stream = connector.connect(nobody, MaybeTlsStream::Plain(stream)).await?;
+        Ok(MaybeTlsStream::Encrypted(Box::new(TlsStream::Client(stream))))
     }
 
-    fn current(&self) -> Arc<Certificates> {
+    fn current(&self) -> Arc<TlsConfigs> {
         Arc::clone(&self.0.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Reloads the files if they changed and are valid. Returns nothing if unchanged.
     fn reload(&self) -> Option<Result<(), ConfigError>> {
         let settings = &self.0.settings;
-        let mut seen = self.0.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        let read = Files::read(settings);
+        let mut seen = self.0.last_read.lock().unwrap_or_else(PoisonError::into_inner);
+        let read = TlsFileContents::read(settings);
         if seen.as_ref() == read.as_ref().ok() {
             return None;
         }
         *seen = None;
-        let checked = read.and_then(|files| seen.insert(files).check(settings));
+        let checked = read.and_then(|files| seen.insert(files).build_configs(settings));
         Some(checked.map(|new| {
             *self.0.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
         }))
     }
 
-    /// Returns the remaining validity of this node's certificate.
     pub(crate) fn seconds_left(&self) -> u64 {
         self.current().expires_s.saturating_sub(files::now_s())
     }
 
-    /// Returns how many whole days that is.
     pub(crate) fn days_left(&self) -> u64 {
         self.seconds_left() / DAY_S
     }
 }
 
-async fn keep_fresh(tls: Tls) {
+async fn reload_loop(tls: TlsContext) {
     let mut warned: Option<Instant> = None;
     loop {
         let days = tls.days_left();

@@ -7,94 +7,93 @@ use std::task::{Context, Poll, ready};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use rustls::Error;
-use steadfast_raft::sys::net::{self, Address, Listener, Net, Nonce, TcpNet};
+use steadfast_raft::sys::net::{self, Nonce, PeerAddress, PeerListener, PeerNetwork, TcpNetwork};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, split};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::stream::Stream;
-use super::{Port, Tls};
+use super::stream::MaybeTlsStream;
+use super::{TlsContext, TlsPortKind};
 
-/// The network of this machine, where connections between nodes are encrypted.
+/// The real network, with TLS between nodes.
 #[derive(Debug)]
-pub(crate) struct TlsNet(pub(crate) Tls);
+pub(crate) struct TlsNet(pub(crate) TlsContext);
 
-/// Where peers are accepted.
 #[derive(Debug)]
-struct Accepting {
+struct PeerTlsListener {
     listener: TcpListener,
-    tls: Tls,
+    tls: TlsContext,
 }
 
-impl Net for TlsNet {
+impl PeerNetwork for TlsNet {
     fn nonce(&self) -> io::Result<Nonce> {
-        TcpNet.nonce()
+        TcpNetwork.nonce()
     }
 
-    fn resolve<'a>(&'a self, address: &'a Address) -> BoxFuture<'a, io::Result<Vec<Address>>> {
-        TcpNet.resolve(address)
+    fn resolve<'a>(&'a self, address: &'a PeerAddress) -> BoxFuture<'a, io::Result<Vec<PeerAddress>>> {
+        TcpNetwork.resolve(address)
     }
 
-    fn connect<'a>(&'a self, address: &'a Address) -> BoxFuture<'a, io::Result<net::Stream>> {
+    fn connect<'a>(&'a self, address: &'a PeerAddress) -> BoxFuture<'a, io::Result<net::PeerStream>> {
         async move {
-            match self.0.connect(dial(address).await?).await {
-                Err(error) if self.0.takes_plain() && speaks_no_tls(&error) => {
+            match self.0.connect(connect_tcp(address).await?).await {
+                Err(error) if self.0.allows_plaintext() && suggests_plaintext_peer(&error) => {
                     tracing::debug!(
                         %address,
                         %error,
                         "the peer has no TLS; connecting in plaintext"
                     );
-                    Ok(halves(Stream::Plain(dial(address).await?)))
+                    Ok(split_stream(MaybeTlsStream::Plain(connect_tcp(address).await?)))
                 }
-                Err(error) if speaks_no_tls(&error) => {
+                Err(error) if suggests_plaintext_peer(&error) => {
                     let why = format!("the peer does not use TLS ({error}): check its --tls-cert");
                     Err(io::Error::new(error.kind(), why))
                 }
-                connected => Ok(halves(connected?)),
+                connected => Ok(split_stream(connected?)),
             }
         }
         .boxed()
     }
 
-    fn listen<'a>(&'a self, address: &'a Address) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+    fn listen<'a>(&'a self, address: &'a PeerAddress) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>> {
         async {
             let listener = TcpListener::bind(address.0.as_str()).await?;
-            Ok(Box::new(Accepting { listener, tls: self.0.clone() }) as Box<dyn Listener>)
+            Ok(Box::new(PeerTlsListener { listener, tls: self.0.clone() }) as Box<dyn PeerListener>)
         }
         .boxed()
     }
 }
 
-impl Listener for Accepting {
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<(net::Stream, String)>> {
+impl PeerListener for PeerTlsListener {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(net::PeerStream, String)>> {
         async {
             let (stream, from) = self.listener.accept().await?;
             stream.set_nodelay(true)?;
             let tls = self.tls.clone();
-            let opening = async move { tls.accept(stream, Port::Peers).await }.boxed();
-            Ok((halves(Opening::Shaking(opening)), from.to_string()))
+            let opening = async move { tls.accept(stream, TlsPortKind::Peers).await }.boxed();
+            Ok((split_stream(LazyHandshakeStream::Handshaking(opening)), from.to_string()))
         }
         .boxed()
     }
 
-    fn address(&self) -> Address {
+    fn address(&self) -> PeerAddress {
         let address = self.listener.local_addr().expect("it listens");
-        Address(address.to_string())
+        PeerAddress(address.to_string())
     }
 }
 
-async fn dial(address: &Address) -> io::Result<TcpStream> {
+async fn connect_tcp(address: &PeerAddress) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address.0.as_str()).await?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }
 
-fn halves(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> net::Stream {
+fn split_stream(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> net::PeerStream {
     let (reader, writer) = split(stream);
-    net::Stream { reader: Box::new(reader), writer: Box::new(writer) }
+    net::PeerStream { reader: Box::new(reader), writer: Box::new(writer) }
 }
 
 /// Whether the error suggests that the other end does not speak TLS.
-fn speaks_no_tls(error: &io::Error) -> bool {
+fn suggests_plaintext_peer(error: &io::Error) -> bool {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     match inner {
         Some(error) => matches!(error, Error::InvalidMessage(_)),
@@ -106,48 +105,40 @@ fn speaks_no_tls(error: &io::Error) -> bool {
 
 /// A stream whose handshake runs on first read, under the reader's timeout, so it does not block
 /// the accept loop.
-enum Opening {
-    Shaking(BoxFuture<'static, io::Result<Stream>>),
-    Open(Stream),
+enum LazyHandshakeStream {
+    Handshaking(BoxFuture<'static, io::Result<MaybeTlsStream>>),
+    Open(MaybeTlsStream),
 }
 
-impl Opening {
-    fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut Stream>>> {
-        if let Self::Shaking(opening) = self {
+impl LazyHandshakeStream {
+    fn poll_handshake(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Pin<&mut MaybeTlsStream>>> {
+        if let Self::Handshaking(opening) = self {
             *self = Self::Open(ready!(opening.as_mut().poll(context))?);
         }
         match self {
             Self::Open(stream) => Poll::Ready(Ok(Pin::new(stream))),
-            Self::Shaking(_) => Poll::Pending,
+            Self::Handshaking(_) => Poll::Pending,
         }
     }
 }
 
-impl AsyncRead for Opening {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        ready!(self.get_mut().poll_open(context))?.poll_read(context, buffer)
+impl AsyncRead for LazyHandshakeStream {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        ready!(self.get_mut().poll_handshake(context))?.poll_read(context, buffer)
     }
 }
 
-impl AsyncWrite for Opening {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        ready!(self.get_mut().poll_open(context))?.poll_write(context, bytes)
+impl AsyncWrite for LazyHandshakeStream {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        ready!(self.get_mut().poll_handshake(context))?.poll_write(context, bytes)
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.get_mut().poll_open(context))?.poll_flush(context)
+        ready!(self.get_mut().poll_handshake(context))?.poll_flush(context)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.get_mut().poll_open(context))?.poll_shutdown(context)
+        ready!(self.get_mut().poll_handshake(context))?.poll_shutdown(context)
     }
 
     fn poll_write_vectored(
@@ -155,7 +146,7 @@ impl AsyncWrite for Opening {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.get_mut().poll_open(context))?.poll_write_vectored(context, slices)
+        ready!(self.get_mut().poll_handshake(context))?.poll_write_vectored(context, slices)
     }
 
     fn is_write_vectored(&self) -> bool {

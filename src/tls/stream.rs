@@ -10,55 +10,47 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio_rustls::TlsStream;
 
-/// A TLS stream over TCP.
-type Encrypted = Box<TlsStream<Stream>>;
+type BoxedTlsStream = Box<TlsStream<MaybeTlsStream>>;
 
-/// Both directions of a connection.
 #[derive(Debug)]
-pub(crate) enum Stream {
-    /// Plaintext.
+pub(crate) enum MaybeTlsStream {
     Plain(TcpStream),
-    /// TLS.
-    Encrypted(Encrypted),
+    Encrypted(BoxedTlsStream),
 }
 
-/// The read half.
 #[derive(Debug)]
-pub(crate) enum ReadHalf {
+pub(crate) enum MaybeTlsReadHalf {
     Plain(OwnedReadHalf),
     /// With a byte that was peeked.
-    Encrypted(tokio_io::ReadHalf<Encrypted>, Option<u8>),
+    Encrypted(tokio_io::ReadHalf<BoxedTlsStream>, Option<u8>),
 }
 
-/// The write half.
 #[derive(Debug)]
-pub(crate) enum WriteHalf {
+pub(crate) enum MaybeTlsWriteHalf {
     Plain(OwnedWriteHalf),
-    Encrypted(tokio_io::WriteHalf<Encrypted>),
+    Encrypted(tokio_io::WriteHalf<BoxedTlsStream>),
 }
 
-impl Stream {
-    /// Returns whether it is unencrypted.
-    pub(crate) fn is_plain(&self) -> bool {
+impl MaybeTlsStream {
+    pub(crate) fn is_plaintext(&self) -> bool {
         matches!(self, Self::Plain(_))
     }
 
-    /// Takes the two directions apart.
-    pub(crate) fn into_split(self) -> (ReadHalf, WriteHalf) {
+    pub(crate) fn into_split(self) -> (MaybeTlsReadHalf, MaybeTlsWriteHalf) {
         match self {
             Self::Plain(stream) => {
                 let (reader, writer) = stream.into_split();
-                (ReadHalf::Plain(reader), WriteHalf::Plain(writer))
+                (MaybeTlsReadHalf::Plain(reader), MaybeTlsWriteHalf::Plain(writer))
             }
             Self::Encrypted(stream) => {
                 let (reader, writer) = tokio_io::split(stream);
-                (ReadHalf::Encrypted(reader, None), WriteHalf::Encrypted(writer))
+                (MaybeTlsReadHalf::Encrypted(reader, None), MaybeTlsWriteHalf::Encrypted(writer))
             }
         }
     }
 }
 
-impl ReadHalf {
+impl MaybeTlsReadHalf {
     /// Peeks whether a byte is available. Returns false at end of input.
     pub(crate) fn poll_peek(&mut self, context: &mut Context<'_>) -> Poll<io::Result<bool>> {
         let mut byte = [0];
@@ -75,12 +67,8 @@ impl ReadHalf {
     }
 }
 
-impl AsyncRead for ReadHalf {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+impl AsyncRead for MaybeTlsReadHalf {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(reader) => Pin::new(reader).poll_read(context, buffer),
             Self::Encrypted(reader, ahead) => {
@@ -96,12 +84,8 @@ impl AsyncRead for ReadHalf {
     }
 }
 
-impl AsyncRead for Stream {
-    fn poll_read(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+impl AsyncRead for MaybeTlsStream {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
             Self::Encrypted(stream) => Pin::new(stream).poll_read(context, buffer),
@@ -110,7 +94,7 @@ impl AsyncRead for Stream {
 }
 
 /// Writes few bytes as one buffer: `send` goes straight to the socket, `writev` through the file layer.
-fn write_joined(
+fn write_coalesced(
     stream: Pin<&mut impl AsyncWrite>,
     context: &mut Context<'_>,
     slices: &[IoSlice<'_>],
@@ -132,11 +116,7 @@ fn write_joined(
 macro_rules! writes {
     ($type:ty) => {
         impl AsyncWrite for $type {
-            fn poll_write(
-                self: Pin<&mut Self>,
-                context: &mut Context<'_>,
-                bytes: &[u8],
-            ) -> Poll<io::Result<usize>> {
+            fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
                 match self.get_mut() {
                     Self::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
                     Self::Encrypted(stream) => Pin::new(stream).poll_write(context, bytes),
@@ -149,10 +129,8 @@ macro_rules! writes {
                 slices: &[IoSlice<'_>],
             ) -> Poll<io::Result<usize>> {
                 match self.get_mut() {
-                    Self::Plain(stream) => write_joined(Pin::new(stream), context, slices),
-                    Self::Encrypted(stream) => {
-                        Pin::new(stream).poll_write_vectored(context, slices)
-                    }
+                    Self::Plain(stream) => write_coalesced(Pin::new(stream), context, slices),
+                    Self::Encrypted(stream) => Pin::new(stream).poll_write_vectored(context, slices),
                 }
             }
 
@@ -170,10 +148,7 @@ macro_rules! writes {
                 }
             }
 
-            fn poll_shutdown(
-                self: Pin<&mut Self>,
-                context: &mut Context<'_>,
-            ) -> Poll<io::Result<()>> {
+            fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
                 match self.get_mut() {
                     Self::Plain(stream) => Pin::new(stream).poll_shutdown(context),
                     Self::Encrypted(stream) => Pin::new(stream).poll_shutdown(context),
@@ -183,5 +158,5 @@ macro_rules! writes {
     };
 }
 
-writes!(Stream);
-writes!(WriteHalf);
+writes!(MaybeTlsStream);
+writes!(MaybeTlsWriteHalf);

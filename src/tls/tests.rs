@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use steadfast_raft::sys::net::{Address, Net};
+use steadfast_raft::sys::net::{PeerAddress, PeerNetwork};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
@@ -12,33 +12,32 @@ use super::*;
 use crate::certs;
 
 /// Makes a CA in a new folder, with a node `a`, and a client `app`.
-fn made() -> tempfile::TempDir {
+fn create_test_ca() -> tempfile::TempDir {
     let root = tempfile::tempdir().expect("a directory");
-    make(root.path(), &["a", "--client", "app"]);
+    run_certs(root.path(), &["a", "--client", "app"]);
     root
 }
 
-fn make(dir: &Path, words: &[&str]) {
-    certs::for_test(dir, words).expect("certificates");
+fn run_certs(dir: &Path, words: &[&str]) {
+    certs::run_for_test(dir, words).expect("certificates");
 }
 
-fn settings(cert: &Path, ca: &Path) -> TlsSettings {
+fn tls_settings(cert: &Path, ca: &Path) -> TlsSettings {
     let (cert, ca) = (cert.to_owned(), ca.to_owned());
-    TlsSettings { key: cert.clone(), cert, ca, client_certs: false, optional: false }
+    TlsSettings { key: cert.clone(), cert, ca, requires_client_certs: false, optional: false }
 }
 
-/// Returns the TLS settings of a node in this folder.
-fn of(dir: &Path) -> TlsSettings {
-    settings(&dir.join("a.pem"), &dir.join("ca.pem"))
+fn node_tls_settings(dir: &Path) -> TlsSettings {
+    tls_settings(&dir.join("a.pem"), &dir.join("ca.pem"))
 }
 
-fn refusal(settings: TlsSettings) -> String {
-    Tls::load(settings).expect_err("it cannot be used").to_string()
+fn load_error(settings: TlsSettings) -> String {
+    TlsContext::load(settings).expect_err("it cannot be used").to_string()
 }
 
 /// Sends a greeting between peers and returns what arrived.
-async fn greet(from: &dyn Net, to: &dyn Net) -> io::Result<[u8; 5]> {
-    let mut listener = to.listen(&Address("127.0.0.1:0".to_owned())).await?;
+async fn exchange_greeting(from: &dyn PeerNetwork, to: &dyn PeerNetwork) -> io::Result<[u8; 5]> {
+    let mut listener = to.listen(&PeerAddress("127.0.0.1:0".to_owned())).await?;
     let address = listener.address();
     let dial = async {
         let mut stream = from.connect(&address).await?;
@@ -67,50 +66,49 @@ async fn greet(from: &dyn Net, to: &dyn Net) -> io::Result<[u8; 5]> {
 
 #[tokio::test]
 async fn nodes_trust_only_nodes_of_their_ca() {
-    let (own, other) = (made(), made());
-    let net = |settings| TlsNet(Tls::load(settings).expect("good files"));
-    let node = net(of(own.path()));
-    assert_eq!(greet(&node, &node).await.expect("two nodes"), *b"hello");
-    let foreign = net(of(other.path()));
-    greet(&foreign, &node).await.expect_err("a node of another CA");
-    greet(&steadfast_raft::sys::net::TcpNet, &node).await.expect_err("a node without TLS");
+    let (own, other) = (create_test_ca(), create_test_ca());
+    let net = |settings| TlsNet(TlsContext::load(settings).expect("good files"));
+    let node = net(node_tls_settings(own.path()));
+    assert_eq!(exchange_greeting(&node, &node).await.expect("two nodes"), *b"hello");
+    let foreign = net(node_tls_settings(other.path()));
+    exchange_greeting(&foreign, &node).await.expect_err("a node of another CA");
+    exchange_greeting(&steadfast_raft::sys::net::TcpNetwork, &node).await.expect_err("a node without TLS");
     // A client's certificate does for clients alone.
     let (client, ca) = (own.path().join("client-app.pem"), own.path().join("ca.pem"));
-    let why = refusal(settings(&client, &ca));
+    let why = load_error(tls_settings(&client, &ca));
     assert!(why.contains("it is a client certificate"), "{why}");
 }
 
 #[tokio::test]
-async fn nodes_with_and_without_tls_meet_while_it_is_optional() {
-    let own = made();
-    let both = TlsSettings { optional: true, ..of(own.path()) };
-    let both = TlsNet(Tls::load(both).expect("good files"));
-    let plain = steadfast_raft::sys::net::TcpNet;
-    let strict = TlsNet(Tls::load(of(own.path())).expect("good files"));
-    let nets: [&dyn Net; 3] = [&plain, &both, &strict];
+async fn tls_and_plaintext_nodes_connect_while_tls_is_optional() {
+    let own = create_test_ca();
+    let both = TlsSettings { optional: true, ..node_tls_settings(own.path()) };
+    let both = TlsNet(TlsContext::load(both).expect("good files"));
+    let plain = steadfast_raft::sys::net::TcpNetwork;
+    let strict = TlsNet(TlsContext::load(node_tls_settings(own.path())).expect("good files"));
+    let nets: [&dyn PeerNetwork; 3] = [&plain, &both, &strict];
     for (from, to) in [(0, 1), (1, 0), (1, 1), (1, 2), (2, 1)] {
-        let heard = greet(nets[from], nets[to]).await;
+        let heard = exchange_greeting(nets[from], nets[to]).await;
         assert_eq!(heard.expect("they understand each other"), *b"hello", "{from} {to}");
     }
 }
 
 #[tokio::test]
-async fn clients_show_a_certificate_where_they_must() {
-    let own = made();
-    let tls = TlsSettings { client_certs: true, ..of(own.path()) };
-    let tls = Tls::load(tls).expect("good files");
+async fn client_certificates_are_enforced_when_required() {
+    let own = create_test_ca();
+    let tls = TlsSettings { requires_client_certs: true, ..node_tls_settings(own.path()) };
+    let tls = TlsContext::load(tls).expect("good files");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let endpoint = format!("https://{}", listener.local_addr().expect("it listens"));
     let ca = own.path().join("ca.pem");
     let cert = own.path().join("client-app.pem");
     for (cert, is_served) in [(Some(cert.as_path()), true), (None, false)] {
         let files = steadfast_cli::client::tls::Tls::read(Some(&ca), cert).expect("good files");
-        let client =
-            steadfast_cli::client::Client::encrypted(std::slice::from_ref(&endpoint), None, files);
+        let client = steadfast_cli::client::Client::encrypted(std::slice::from_ref(&endpoint), None, files);
         let client = client.expect("an endpoint");
         let accept = async {
             let (stream, _) = listener.accept().await.expect("a client");
-            tls.accept(stream, Port::Clients).await.is_ok_and(|stream| !stream.is_plain())
+            tls.accept(stream, TlsPortKind::Clients).await.is_ok_and(|stream| !stream.is_plaintext())
         };
         let (accepted, answered) = tokio::join!(accept, client.version());
         assert_eq!(accepted, is_served);
@@ -119,28 +117,25 @@ async fn clients_show_a_certificate_where_they_must() {
 }
 
 #[test]
-fn files_that_do_not_fit_are_refused_by_name() {
-    let (own, other) = (made(), made());
-    let good = of(own.path());
+fn mismatched_tls_files_are_refused_by_name() {
+    let (own, other) = (create_test_ca(), create_test_ca());
+    let good = node_tls_settings(own.path());
     let says = |settings: TlsSettings, words: &[&str]| {
-        let why = refusal(settings);
+        let why = load_error(settings);
         words.iter().for_each(|word| assert!(why.contains(word), "{word:?} is missing in: {why}"));
     };
-    let foreign = of(other.path());
+    let foreign = node_tls_settings(other.path());
     says(TlsSettings { key: foreign.cert.clone(), ..good.clone() }, &["tls_key", "does not match"]);
     says(TlsSettings { ca: foreign.ca, ..good.clone() }, &["tls_cert", "not signed by any CA"]);
-    says(
-        TlsSettings { cert: own.path().join("none"), ..good.clone() },
-        &["tls_cert", "none", "read"],
-    );
+    says(TlsSettings { cert: own.path().join("none"), ..good.clone() }, &["tls_cert", "none", "read"]);
     says(TlsSettings { cert: own.path().join("ca.key"), ..good.clone() }, &["no PEM certificate"]);
     says(TlsSettings { key: good.ca.clone(), ..good }, &["tls_key", "no PEM private key"]);
 }
 
 #[test]
-fn new_files_are_taken_and_broken_ones_are_not() {
-    let own = made();
-    let tls = Tls::load(of(own.path())).expect("good files");
+fn reload_takes_valid_files_and_ignores_broken_ones() {
+    let own = create_test_ca();
+    let tls = TlsContext::load(node_tls_settings(own.path())).expect("good files");
     assert!(tls.reload().is_none(), "nothing has changed");
     let before = tls.current();
     fs::write(own.path().join("a.pem"), "half").expect("there is room");
@@ -148,7 +143,7 @@ fn new_files_are_taken_and_broken_ones_are_not() {
     assert!(tls.reload().is_none(), "once");
     assert!(Arc::ptr_eq(&before, &tls.current()), "what is broken is not taken");
     // CA rotation: both are trusted in the meantime.
-    make(own.path(), &["a", "--new-ca"]);
+    run_certs(own.path(), &["a", "--new-ca"]);
     assert!(matches!(tls.reload(), Some(Ok(()))));
     assert!(!Arc::ptr_eq(&before, &tls.current()));
     let ca = fs::read_to_string(own.path().join("ca.pem")).expect("it is there");
@@ -157,13 +152,13 @@ fn new_files_are_taken_and_broken_ones_are_not() {
 
 #[test]
 fn an_expired_certificate_is_refused() {
-    let own = made();
-    make(own.path(), &["a", "--days", "1"]);
-    let files = Files::read(&of(own.path())).expect("files");
-    let certificates = files.check(&of(own.path())).expect("it is good for a day");
+    let own = create_test_ca();
+    run_certs(own.path(), &["a", "--days", "1"]);
+    let files = TlsFileContents::read(&node_tls_settings(own.path())).expect("files");
+    let certificates = files.build_configs(&node_tls_settings(own.path())).expect("it is good for a day");
     let left = certificates.expires_s - files::now_s();
     assert!((DAY_S - 60..=DAY_S).contains(&left), "{left}");
-    certs::expired(own.path(), "a").expect("a certificate");
-    let why = refusal(of(own.path()));
+    certs::write_expired_certificate(own.path(), "a").expect("a certificate");
+    let why = load_error(node_tls_settings(own.path()));
     assert!(why.contains("expired 2 days ago"), "{why}");
 }

@@ -7,26 +7,24 @@ use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
-};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
 
 #[derive(Debug)]
-pub(super) struct NodeVerifier {
+pub(super) struct PeerCertVerifier {
     roots: Arc<RootCertStore>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl NodeVerifier {
+impl PeerCertVerifier {
     pub(super) fn new(roots: Arc<RootCertStore>, provider: &CryptoProvider) -> Self {
         Self { roots, algorithms: provider.signature_verification_algorithms }
     }
 
-    fn check(
+    fn verify_chain(
         &self,
         certificate: &CertificateDer<'_>,
         between: &[CertificateDer<'_>],
@@ -34,17 +32,11 @@ impl NodeVerifier {
     ) -> Result<(), Error> {
         let certificate = ParsedCertificate::try_from(certificate)?;
         let algorithms = self.algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(
-            &certificate,
-            &self.roots,
-            between,
-            now,
-            algorithms,
-        )
+        verify_server_cert_signed_by_trust_anchor(&certificate, &self.roots, between, now, algorithms)
     }
 }
 
-impl ServerCertVerifier for NodeVerifier {
+impl ServerCertVerifier for PeerCertVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -53,7 +45,7 @@ impl ServerCertVerifier for NodeVerifier {
         _revocation: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.check(certificate, between, now).map(|()| ServerCertVerified::assertion())
+        self.verify_chain(certificate, between, now).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -79,7 +71,7 @@ impl ServerCertVerifier for NodeVerifier {
     }
 }
 
-impl ClientCertVerifier for NodeVerifier {
+impl ClientCertVerifier for PeerCertVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         // A node has one certificate, so it needs no hint which to show.
         &[]
@@ -91,7 +83,7 @@ impl ClientCertVerifier for NodeVerifier {
         between: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.check(certificate, between, now).map(|()| ClientCertVerified::assertion())
+        self.verify_chain(certificate, between, now).map(|()| ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

@@ -6,12 +6,12 @@ use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 
-use crate::dev::Dev;
+use crate::dev::DevProcess;
 use crate::eventually;
-use crate::harness::turn;
+use crate::harness::acquire_shared_permit;
 use crate::process::PROGRAM;
 
-fn bench(arguments: &str) -> Command {
+fn bench_command(arguments: &str) -> Command {
     let mut command = Command::new(PROGRAM);
     command.env("STEADFAST_SEGMENT_BYTES", "16MiB").stdin(Stdio::null());
     command.arg("bench").args(arguments.split(' '));
@@ -19,9 +19,9 @@ fn bench(arguments: &str) -> Command {
 }
 
 #[test]
-fn bench_gets_right_answers_by_each_protocol_and_route() {
-    let mut dev = Dev::start_steady();
-    dev.up();
+fn bench_succeeds_over_each_protocol_and_route() {
+    let mut dev = DevProcess::start_steady();
+    dev.wait_until_up();
     for (how, ports) in [
         ("http --route any", 0),
         ("http --route leader", 0),
@@ -31,7 +31,7 @@ fn bench_gets_right_answers_by_each_protocol_and_route() {
         let node = |n| format!("127.0.0.1:{}", dev.base_port + ports + n);
         let nodes = [1, 2, 3].map(node).join(",");
         let load = "--requests 500 --warm-up 0s --keys 100 --connections 4 --reads 0.5 -o json";
-        let ended = bench(&format!("--endpoint {nodes} --protocol {how} {load}")).output();
+        let ended = bench_command(&format!("--endpoint {nodes} --protocol {how} {load}")).output();
         let ended = ended.expect("the program starts");
         let said = String::from_utf8_lossy(&ended.stderr);
         assert!(ended.status.success(), "{how}: {said}");
@@ -39,17 +39,17 @@ fn bench_gets_right_answers_by_each_protocol_and_route() {
         assert_eq!(report["all"]["count"], 500, "{how}: {report}");
         assert_eq!(report["failures"], serde_json::json!([]), "{how}");
     }
-    dev.signal(Signal::INT);
-    assert!(dev.ends().success());
+    dev.send_signal(Signal::INT);
+    assert!(dev.wait_for_exit().success());
 }
 
 #[test]
-fn bench_compare_gets_right_answers_over_tls() {
-    let _turn = turn();
+fn bench_compare_succeeds_over_tls() {
+    let _turn = acquire_shared_permit();
     let loads = "--only http-get-1,redis-zadd,redis-eval --rounds 1 --time 1s --keys 20";
     let dir = env!("CARGO_TARGET_TMPDIR");
     let with = "--with steadfast:tls=true,nodes=1,shards=1";
-    let ended = bench(&format!("compare {with} {loads} -o json --dir {dir}")).output();
+    let ended = bench_command(&format!("compare {with} {loads} -o json --dir {dir}")).output();
     let ended = ended.expect("the program starts");
     assert!(ended.status.success(), "{ended:?}");
     let report: serde_json::Value = serde_json::from_slice(&ended.stdout).expect("JSON");
@@ -59,26 +59,26 @@ fn bench_compare_gets_right_answers_over_tls() {
 }
 
 #[test]
-fn bench_compare_leaves_nothing_when_it_is_killed() {
-    let _turn = turn();
+fn killed_bench_compare_leaves_no_processes_or_files() {
+    let _turn = acquire_shared_permit();
     // On a real disk, which the temporary directory may not be.
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let path = folder.path().to_str().expect("a plain name");
-    let mut compare = bench(&format!("compare --only http-put --time 1h --dir {path}"));
+    let mut compare = bench_command(&format!("compare --only http-put --time 1h --dir {path}"));
     let mut compare = compare.stderr(Stdio::piped()).spawn().expect("the program starts");
     let mut said = BufReader::new(compare.stderr.take().expect("it is piped")).lines();
     assert!(said.any(|line| line.is_ok_and(|line| line.starts_with("filling"))), "it starts nodes");
-    assert!(processes_of(path) >= 4, "three nodes, and who holds the directory");
+    assert!(count_processes_in(path) >= 4, "three nodes, and who holds the directory");
     compare.kill().expect("it runs");
     compare.wait().expect("it was killed");
     eventually("the nodes and their directory are gone", || {
         let is_empty = fs::read_dir(path).expect("it is ours").next().is_none();
-        (is_empty && processes_of(path) == 0).then_some(())
+        (is_empty && count_processes_in(path) == 0).then_some(())
     });
 }
 
 /// Returns how many processes name this folder on their command lines.
-fn processes_of(folder: &str) -> usize {
+fn count_processes_in(folder: &str) -> usize {
     let processes = fs::read_dir("/proc").expect("it is there").flatten();
     let lines = processes.filter_map(|it| fs::read(it.path().join("cmdline")).ok());
     lines.filter(|line| String::from_utf8_lossy(line).contains(folder)).count()

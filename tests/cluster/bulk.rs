@@ -13,9 +13,9 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::eventually;
-use crate::harness::{Cluster, SMALL, STEADY};
-use crate::http::Answer;
-use crate::process::{PROGRAM, Process};
+use crate::harness::{ProcessCluster, SMALL, STEADY};
+use crate::http::TestHttpResponse;
+use crate::process::{NodeProcess, PROGRAM};
 
 const LINES: (&str, &str) = ("Content-Type", "application/x-ndjson");
 /// How long a node may take to stop when it is asked to.
@@ -24,26 +24,26 @@ const MANIFEST: &str = "{\"export\": {\"format\": 1}}\n";
 /// What of an import must be acknowledged before it is killed.
 const KILLED_AFTER: &str = ".import";
 
-fn import(cluster: &Cluster, node: usize, query: &str, body: &str) -> Answer {
+fn post_import(cluster: &ProcessCluster, node: usize, query: &str, body: &str) -> TestHttpResponse {
     let target = format!("/v1/import{query}");
     cluster.client(node).send("POST", &target, &[LINES], body.as_bytes()).expect("an answer")
 }
 
-fn export(cluster: &Cluster, node: usize, query: &str) -> String {
+fn get_export(cluster: &ProcessCluster, node: usize, query: &str) -> String {
     let target = format!("/v1/export{query}");
-    let answer = cluster.client(node).send("GET", &target, &[], b"").expect("an answer");
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    assert_eq!(answer.header("content-type"), Some("application/x-ndjson"));
-    answer.text()
+    let response = cluster.client(node).send("GET", &target, &[], b"").expect("an answer");
+    assert_eq!(response.status, 200, "{}", response.text());
+    assert_eq!(response.header("content-type"), Some("application/x-ndjson"));
+    response.text()
 }
 
 /// Returns lines of so many keys.
-fn lines(count: usize) -> String {
+fn key_lines(count: usize) -> String {
     (0..count).map(|i| format!("{{\"key\": \"k{i:05}\", \"value\": \"{i}\"}}\n")).collect()
 }
 
 /// Returns the keys of an export, with their other fields.
-fn keys(text: &str) -> BTreeMap<String, Value> {
+fn exported_keys(text: &str) -> BTreeMap<String, Value> {
     let mut keys = BTreeMap::new();
     for line in text.lines().filter(|line| line.starts_with("{\"key")) {
         let line: Value = serde_json::from_str(line).expect("JSON");
@@ -54,8 +54,8 @@ fn keys(text: &str) -> BTreeMap<String, Value> {
 }
 
 #[test]
-fn what_is_exported_is_imported_as_it_was() {
-    let cluster = Cluster::found_with(STEADY, 3);
+fn export_and_import_round_trip() {
+    let cluster = ProcessCluster::bootstrap_shards(STEADY, 3);
     let lines = concat!(
         "{\"export\": {\"format\": 1}}\n",
         "{\"key\": \"a\", \"value\": \"old\"}\n",
@@ -66,21 +66,17 @@ fn what_is_exported_is_imported_as_it_was() {
         "{\"key\": \"a\", \"value\": \"new\\n\"}\n",
         "{\"end\": {\"keys\": 5}}",
     );
-    let answer = import(&cluster, 0, "", lines);
+    let response = post_import(&cluster, 0, "", lines);
     let expected = json!({"lines": 8, "stored": 4, "kept": 0, "expired": 1, "ended": true});
-    assert_eq!((answer.status, answer.json()), (200, expected), "{}", answer.text());
-    assert_eq!(
-        cluster.get(1, "a").as_deref(),
-        Some(&b"new\n"[..]),
-        "the last line of a key counts"
-    );
+    assert_eq!((response.status, response.json()), (200, expected), "{}", response.text());
+    assert_eq!(cluster.get(1, "a").as_deref(), Some(&b"new\n"[..]), "the last line of a key counts");
 
-    let text = export(&cluster, 1, "");
+    let text = get_export(&cluster, 1, "");
     let manifest: Value = serde_json::from_str(text.lines().next().expect("a line")).expect("JSON");
-    let id = cluster.view(0).expect("a view")["cluster"].clone();
+    let id = cluster.cluster_view(0).expect("a view")["cluster"].clone();
     assert_eq!((&manifest["export"]["format"], &manifest["export"]["cluster"]), (&json!(1), &id));
     assert_eq!(text.lines().last(), Some("{\"end\":{\"keys\":3}}"));
-    let exported = keys(&text);
+    let exported = exported_keys(&text);
     assert_eq!(exported["a"], json!({"key": "a", "value": "new\n"}));
     assert_eq!(exported["_w"], json!({"key64": "_w", "value64": "AP8"}));
     let (ttl_ms, at_ms) = (&exported["long"]["ttl_ms"], &exported["long"]["expires_at_ms"]);
@@ -88,13 +84,13 @@ fn what_is_exported_is_imported_as_it_was() {
     let life = at_ms.as_u64().expect("a time") - manifest["export"]["at_ms"].as_u64().expect("one");
     assert!((500_000..=601_000).contains(&life), "{life}");
 
-    let kept = import(&cluster, 2, "?if_absent=true", lines).json();
+    let kept = post_import(&cluster, 2, "?if_absent=true", lines).json();
     assert_eq!((&kept["stored"], &kept["kept"]), (&json!(0), &json!(4)), "{kept}");
-    assert_eq!(keys(&export(&cluster, 2, "?prefix=lo")).into_keys().collect::<Vec<_>>(), ["long"]);
+    assert_eq!(exported_keys(&get_export(&cluster, 2, "?prefix=lo")).into_keys().collect::<Vec<_>>(), ["long"]);
 }
 
 /// Returns the head of an import whose body has so many bytes.
-fn head(query: &str, bytes: usize) -> String {
+fn import_request_head(query: &str, bytes: usize) -> String {
     format!(
         "POST /v1/import{query} HTTP/1.1\r\nHost: a\r\nContent-Type: application/x-ndjson\r\n\
          Content-Length: {bytes}\r\n\r\n"
@@ -102,69 +98,68 @@ fn head(query: &str, bytes: usize) -> String {
 }
 
 #[test]
-fn a_key_whose_moment_passes_on_its_way_is_not_stored() {
-    let cluster = Cluster::found(STEADY);
-    let manifest: Value =
-        serde_json::from_str(export(&cluster, 0, "").lines().next().expect("one")).expect("JSON");
+fn a_key_that_expires_during_import_is_not_stored() {
+    let cluster = ProcessCluster::bootstrap(STEADY);
+    let manifest: Value = serde_json::from_str(get_export(&cluster, 0, "").lines().next().expect("one")).expect("JSON");
     let at_ms = manifest["export"]["at_ms"].as_u64().expect("a time") + 500;
     let began = Instant::now();
     let line = format!("{{\"key\": \"a\", \"value\": \"v\", \"expires_at_ms\": {at_ms}}}\n");
     let rest = "{\"key\": \"b\", \"value\": \"v\"}\n";
     let whole = MANIFEST.len() + line.len() + rest.len();
-    let mut import = cluster.client(0).begin((head("", whole) + MANIFEST + &line).as_bytes());
+    let mut import = cluster.client(0).begin_request((import_request_head("", whole) + MANIFEST + &line).as_bytes());
     // The line is there by now, and is written together with the next one.
     eventually("its moment has passed", || (600 < began.elapsed().as_millis()).then_some(()));
     import.send(rest.as_bytes());
-    let answer = import.answer().json();
-    assert_eq!((&answer["stored"], &answer["expired"]), (&json!(1), &json!(1)), "{answer}");
+    let response = import.read_response().json();
+    assert_eq!((&response["stored"], &response["expired"]), (&json!(1), &json!(1)), "{response}");
 }
 
 #[test]
-fn an_import_goes_on_at_another_node_when_its_own_stops() {
-    let mut cluster = Cluster::found(SMALL);
+fn an_import_resumes_at_another_node_when_its_node_stops() {
+    let mut cluster = ProcessCluster::bootstrap(SMALL);
     let [node, other] = cluster.followers();
     // More than are written at once, and fewer than twice as many.
-    let all = lines(3_000);
-    let import = cluster.client(node).begin((head("", 1 << 20) + MANIFEST + &all).as_bytes());
+    let all = key_lines(3_000);
+    let import = cluster.client(node).begin_request((import_request_head("", 1 << 20) + MANIFEST + &all).as_bytes());
     eventually("some are stored", || {
         (0 < cluster.nodes[node].metric("steadfast_shard_keys{shard=\"1\"}")).then_some(())
     });
-    cluster.nodes[node].signal(Signal::TERM);
-    let stopped = import.answer();
-    assert_eq!((stopped.status, &*stopped.code()), (409, "import-stopped"), "{}", stopped.text());
+    cluster.nodes[node].send_signal(Signal::TERM);
+    let stopped = import.read_response();
+    assert_eq!((stopped.status, &*stopped.problem_code()), (409, "import-stopped"), "{}", stopped.text());
     let done = stopped.header("steadfast-import-lines").and_then(|lines| lines.parse().ok());
     let done: usize = done.expect("it names its last line");
     assert!((2..3_000).contains(&done), "{done}");
     let left: String = all.split_inclusive('\n').skip(done - 1).collect();
-    let rest = self::import(&cluster, other, &format!("?first_line={}", done + 1), &left);
+    let rest = post_import(&cluster, other, &format!("?first_line={}", done + 1), &left);
     assert_eq!(rest.json()["stored"], json!(3_001 - done), "{}", rest.text());
-    assert_eq!(keys(&export(&cluster, other, "")).len(), 3_000);
+    assert_eq!(exported_keys(&get_export(&cluster, other, "")).len(), 3_000);
     assert!(cluster.nodes[node].wait_exit(STOP_MAX).success());
 }
 
 #[test]
-fn an_export_goes_on_at_another_node_when_its_own_stops() {
-    let mut cluster = Cluster::found(SMALL);
+fn an_export_resumes_at_another_node_when_its_node_stops() {
+    let mut cluster = ProcessCluster::bootstrap(SMALL);
     let [node, other] = cluster.followers();
     // Pages of 4 MB: more of them than fit between a node and a client that does not read.
     let value = "v".repeat(4_000);
     for part in 0..5 {
         let line = |i| format!("{{\"key\": \"k{part}{i:04}\", \"value\": \"{value}\"}}\n");
         let body = MANIFEST.to_owned() + &(0..1_000).map(line).collect::<String>();
-        assert_eq!(import(&cluster, other, "", &body).status, 200);
+        assert_eq!(post_import(&cluster, other, "", &body).status, 200);
     }
     let request = "GET /v1/export HTTP/1.1\r\nHost: a\r\n\r\n";
-    let begun = cluster.client(node).begin(request.as_bytes());
-    begun.answered();
-    cluster.nodes[node].signal(Signal::TERM);
+    let begun = cluster.client(node).begin_request(request.as_bytes());
+    begun.wait_for_response_start();
+    cluster.nodes[node].send_signal(Signal::TERM);
     eventually("it takes no new connections", || {
         cluster.client(node).send("GET", "/livez", &[], b"").is_err().then_some(())
     });
-    let text = begun.answer().text();
+    let text = begun.read_response().text();
     let last: Value = serde_json::from_str(text.lines().last().expect("a line")).expect("JSON");
     let cursor = last["cursor"].as_str().expect("it ends after a cursor");
     let (mut all, rest) =
-        (keys(&text), keys(&export(&cluster, other, &format!("?cursor={cursor}"))));
+        (exported_keys(&text), exported_keys(&get_export(&cluster, other, &format!("?cursor={cursor}"))));
     assert!(all.len() < 5_000 && !rest.is_empty(), "{} came", all.len());
     all.extend(rest);
     assert_eq!(all.len(), 5_000);
@@ -172,11 +167,11 @@ fn an_export_goes_on_at_another_node_when_its_own_stops() {
 }
 
 #[test]
-fn a_reader_that_has_seen_enough_is_no_error() {
-    let cluster = Cluster::found(STEADY);
-    assert_eq!(import(&cluster, 0, "", &format!("{MANIFEST}{}", lines(2_500))).status, 200);
+fn a_closed_stdout_pipe_is_not_an_error() {
+    let cluster = ProcessCluster::bootstrap(STEADY);
+    assert_eq!(post_import(&cluster, 0, "", &format!("{MANIFEST}{}", key_lines(2_500))).status, 200);
     for words in [&["export"][..], &["list"], &["list", "-o", "json"], &["completions", "bash"]] {
-        let child = command(&cluster.nodes[0], words, Path::new(".")).spawn();
+        let child = cli_command(&cluster.nodes[0], words, Path::new(".")).spawn();
         let mut child = child.expect("the program starts");
         drop(child.stdout.take());
         let ended = child.wait_with_output().expect("it is a child of ours");
@@ -187,48 +182,48 @@ fn a_reader_that_has_seen_enough_is_no_error() {
 }
 
 #[test]
-fn an_export_goes_on_at_its_cursor_and_counts_all_keys() {
-    let cluster = Cluster::found_with(STEADY, 3);
-    let lines = format!("{MANIFEST}{}", lines(2_500));
-    assert_eq!(import(&cluster, 0, "", &lines).json()["stored"], 2_500);
-    let whole = export(&cluster, 1, "?prefix=k");
+fn an_export_resumes_at_its_cursor_and_counts_all_keys() {
+    let cluster = ProcessCluster::bootstrap_shards(STEADY, 3);
+    let lines = format!("{MANIFEST}{}", key_lines(2_500));
+    assert_eq!(post_import(&cluster, 0, "", &lines).json()["stored"], 2_500);
+    let whole = get_export(&cluster, 1, "?prefix=k");
     let cursors: Vec<_> = whole.match_indices("{\"cursor\"").collect();
     assert_eq!(cursors.len(), 2, "pages of a thousand keys");
     let cut_at = cursors[0].0 + whole[cursors[0].0..].find('\n').expect("a line") + 1;
     let cursor: Value = serde_json::from_str(&whole[cursors[0].0..cut_at]).expect("JSON");
     let query = format!("?prefix=k&cursor={}", cursor["cursor"].as_str().expect("text"));
-    let rest = export(&cluster, 2, &query);
+    let rest = get_export(&cluster, 2, &query);
     let (_manifest, rest) = rest.split_once('\n').expect("lines");
     assert_eq!(rest, &whole[cut_at..], "the two parts are one export");
     assert!(rest.ends_with("{\"end\":{\"keys\":2500}}\n"));
     for bad in ["x", "5.AQAAAAAAAAAAAAAAAAAAAAFh"] {
         let target = format!("/v1/export?cursor={bad}");
-        let answer = cluster.client(0).send("GET", &target, &[], b"").expect("an answer");
-        assert_eq!((answer.status, &*answer.code()), (400, "bad-cursor"), "{bad}");
+        let response = cluster.client(0).send("GET", &target, &[], b"").expect("an answer");
+        assert_eq!((response.status, &*response.problem_code()), (400, "bad-cursor"), "{bad}");
     }
 }
 
 #[test]
-fn a_broken_line_is_named_and_nothing_behind_it_is_imported() {
-    let cluster = Cluster::found_with(STEADY, 3);
+fn an_invalid_line_is_reported_and_stops_the_import() {
+    let cluster = ProcessCluster::bootstrap_shards(STEADY, 3);
     let good = |key: &str| format!("{{\"key\": \"{key}\", \"value\": \"v\"}}\n");
     let check = |what: &str, body: String, status: u16, code: &str, lines: &str| {
-        let answer = import(&cluster, 1, "", &body);
-        assert_eq!((answer.status, &*answer.code()), (status, code), "{what}: {}", answer.text());
-        assert_eq!(answer.header("steadfast-import-lines"), Some(lines), "{what}");
-        assert_eq!(answer.json()["outcome"], "not_applied", "{what}");
+        let response = post_import(&cluster, 1, "", &body);
+        assert_eq!((response.status, &*response.problem_code()), (status, code), "{what}: {}", response.text());
+        assert_eq!(response.header("steadfast-import-lines"), Some(lines), "{what}");
+        assert_eq!(response.json()["outcome"], "not_applied", "{what}");
     };
     let broken = format!("{MANIFEST}{}{{\"key\": \"b\", \"val\n{}", good("a"), good("c"));
     check("a broken line", broken, 400, "bad-line", "2");
     assert_eq!(cluster.get(0, "a").as_deref(), Some(&b"v"[..]), "it stands before the line");
     assert_eq!(cluster.get(0, "c"), None, "it stands behind the line");
-    let resumed = import(&cluster, 2, "?first_line=3", &good("c"));
+    let resumed = post_import(&cluster, 2, "?first_line=3", &good("c"));
     assert_eq!((resumed.status, &resumed.json()["lines"]), (200, &json!(3)));
     assert_eq!(cluster.get(0, "c").as_deref(), Some(&b"v"[..]));
 
     check("nothing", String::new(), 400, "bad-manifest", "0");
     check("no line of ours", "a,b\n".to_owned(), 400, "bad-line", "0");
-    let list = import(&cluster, 1, "", &good("listed"));
+    let list = post_import(&cluster, 1, "", &good("listed"));
     assert_eq!((list.status, &list.json()["stored"]), (200, &json!(1)), "a list needs no manifest");
     let later = format!("{{\"export\": {{\"format\": 2}}}}\n{}", good("x"));
     check("a later format", later, 400, "bad-manifest", "0");
@@ -239,47 +234,44 @@ fn a_broken_line_is_named_and_nothing_behind_it_is_imported() {
     check("a key is missing", short, 400, "bad-line", "2");
     let more = format!("{MANIFEST}{{\"end\": {{\"keys\": 0}}}}\n{}", good("x"));
     check("more after the end", more, 400, "bad-line", "2");
-    let large =
-        format!("{MANIFEST}{{\"key\": \"k\", \"value\": \"{}\"}}\n", "v".repeat(1 << 20 | 1));
+    let large = format!("{MANIFEST}{{\"key\": \"k\", \"value\": \"{}\"}}\n", "v".repeat(1 << 20 | 1));
     check("a large value", large, 413, "too-large", "1");
 
     let mut client = cluster.client(0);
     let json = client.send("POST", "/v1/import", &[("Content-Type", "application/json")], b"{}");
-    assert_eq!(json.expect("an answer").code(), "not-ndjson");
+    assert_eq!(json.expect("an answer").problem_code(), "not-ndjson");
     let foreign = [LINES, ("Origin", "http://evil.example")];
     let foreign = client.send("POST", "/v1/import", &foreign, MANIFEST.as_bytes());
-    assert_eq!(foreign.expect("an answer").code(), "foreign-origin");
-    for (method, target, allowed) in
-        [("POST", "/v1/export", "GET, HEAD"), ("PUT", "/v1/import", "POST")]
-    {
-        let answer = client.send(method, target, &[LINES], b"").expect("an answer");
-        assert_eq!((answer.status, answer.header("allow")), (405, Some(allowed)));
+    assert_eq!(foreign.expect("an answer").problem_code(), "foreign-origin");
+    for (method, target, allowed) in [("POST", "/v1/export", "GET, HEAD"), ("PUT", "/v1/import", "POST")] {
+        let response = client.send(method, target, &[LINES], b"").expect("an answer");
+        assert_eq!((response.status, response.header("allow")), (405, Some(allowed)));
     }
 }
 
 #[test]
-fn an_import_without_a_majority_says_what_it_knows() {
-    let mut cluster = Cluster::found_with(SMALL, 3);
+fn an_import_without_a_majority_reports_its_progress() {
+    let mut cluster = ProcessCluster::bootstrap_shards(SMALL, 3);
     let body = format!("{MANIFEST}{{\"key\": \"a\", \"value\": \"v\"}}\n");
-    assert_eq!(import(&cluster, 0, "", &body).status, 200);
+    assert_eq!(post_import(&cluster, 0, "", &body).status, 200);
     [1, 2].into_iter().for_each(|node| cluster.nodes[node].kill());
-    let answer = import(&cluster, 0, "?timeout=1s", &body);
-    let outcome = answer.json()["outcome"].as_str().expect("text").to_owned();
+    let response = post_import(&cluster, 0, "?timeout=1s", &body);
+    let outcome = response.json()["outcome"].as_str().expect("text").to_owned();
     // It depends on whether the node still led when it took the line.
-    let expected = if answer.status == 504 { "unknown" } else { "not_applied" };
-    assert_eq!(outcome, expected, "{}", answer.text());
-    assert!(matches!(answer.status, 503 | 504), "{}", answer.text());
-    assert_eq!(answer.header("steadfast-import-lines"), Some("1"));
-    assert!(answer.text().contains("line 2: "), "{}", answer.text());
+    let expected = if response.status == 504 { "unknown" } else { "not_applied" };
+    assert_eq!(outcome, expected, "{}", response.text());
+    assert!(matches!(response.status, 503 | 504), "{}", response.text());
+    assert_eq!(response.header("steadfast-import-lines"), Some("1"));
+    assert!(response.text().contains("line 2: "), "{}", response.text());
     let cut = cluster.client(0).send("GET", "/v1/export?timeout=1s", &[], b"").expect("an answer");
     assert_eq!((cut.status, cut.json()["retry"].as_str()), (503, Some("safe")));
 }
 
-fn run(node: &Process, words: &[&str], folder: &Path) -> Output {
-    command(node, words, folder).output().expect("the program starts")
+fn run_cli(node: &NodeProcess, words: &[&str], folder: &Path) -> Output {
+    cli_command(node, words, folder).output().expect("the program starts")
 }
 
-fn command(node: &Process, words: &[&str], folder: &Path) -> Command {
+fn cli_command(node: &NodeProcess, words: &[&str], folder: &Path) -> Command {
     let mut command = Command::new(PROGRAM);
     command.args(words).args(["--endpoint", &format!("http://{}", node.http)]).current_dir(folder);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -287,17 +279,17 @@ fn command(node: &Process, words: &[&str], folder: &Path) -> Command {
 }
 
 #[track_caller]
-fn done(output: &Output) -> String {
+fn expect_success(output: &Output) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     assert!(output.status.success(), "{}: {}", output.status, text(&output.stderr));
     text(&output.stdout)
 }
 
 /// Returns the lines of the keys of a file, sorted, and when those with a deadline expire.
-fn content(path: &Path) -> (Vec<String>, BTreeMap<String, u64>) {
+fn read_export_file(path: &Path) -> (Vec<String>, BTreeMap<String, u64>) {
     let text = std::fs::read_to_string(path).expect("a file of text");
     let (mut lines, mut deadlines) = (Vec::new(), BTreeMap::new());
-    for (name, mut line) in keys(&text) {
+    for (name, mut line) in exported_keys(&text) {
         let object = line.as_object_mut().expect("an object");
         object.remove("ttl_ms");
         if let Some(at_ms) = object.remove("expires_at_ms") {
@@ -324,34 +316,33 @@ fn import_from_a_cluster_resumes_after_the_command_is_killed() {
     made.push_str(&format!("{{\"end\": {{\"keys\": {count}}}}}\n"));
     std::fs::write(folder.join("made"), made).expect("a temporary directory");
     {
-        let first = Cluster::found_with(STEADY, 6);
+        let first = ProcessCluster::bootstrap_shards(STEADY, 6);
         let started = Instant::now();
-        done(&run(&first.nodes[0], &["import", "made"], folder));
+        expect_success(&run_cli(&first.nodes[0], &["import", "made"], folder));
         println!("made {count} keys in {:?}", started.elapsed());
         let started = Instant::now();
-        let said = done(&run(&first.nodes[1], &["export", "-f", "first", "-o", "json"], folder));
+        let said = expect_success(&run_cli(&first.nodes[1], &["export", "-f", "first", "-o", "json"], folder));
         println!("exported in {:?}", started.elapsed());
         assert_eq!(said.trim(), json!({"file": "first", "keys": count}).to_string());
     }
-    let second = Cluster::found_with(STEADY, 6);
+    let second = ProcessCluster::bootstrap_shards(STEADY, 6);
     let started = Instant::now();
-    let mut killed =
-        command(&second.nodes[0], &["import", "first"], folder).spawn().expect("it runs");
+    let mut killed = cli_command(&second.nodes[0], &["import", "first"], folder).spawn().expect("it runs");
     let kept = folder.join(format!("first{KILLED_AFTER}"));
     eventually("part of it is acknowledged", || kept.exists().then_some(()));
     killed.kill().expect("a child of ours");
     killed.wait().expect("a child of ours");
-    let again = run(&second.nodes[0], &["import", "first"], folder);
+    let again = run_cli(&second.nodes[0], &["import", "first"], folder);
     let why = String::from_utf8_lossy(&again.stderr).into_owned();
     assert!(again.status.code() == Some(2) && why.contains("--resume"), "{why}");
-    let said = done(&run(&second.nodes[1], &["import", "first", "--resume", "-o", "json"], folder));
+    let said = expect_success(&run_cli(&second.nodes[1], &["import", "first", "--resume", "-o", "json"], folder));
     println!("imported, with a kill, in {:?}: {said}", started.elapsed());
     let stored = serde_json::from_str::<Value>(&said).expect("JSON")["stored"].as_u64();
     assert!(stored.is_some_and(|stored| stored < count), "it went on, not anew: {said}");
     assert!(!kept.exists());
-    done(&run(&second.nodes[2], &["export", "-f", "second"], folder));
-    let (first, deadlines) = content(&folder.join("first"));
-    let (second, deadlines_now) = content(&folder.join("second"));
+    expect_success(&run_cli(&second.nodes[2], &["export", "-f", "second"], folder));
+    let (first, deadlines) = read_export_file(&folder.join("first"));
+    let (second, deadlines_now) = read_export_file(&folder.join("second"));
     assert_eq!(first.len() as u64, count);
     assert!(first == second, "all keys and values are the same");
     assert_eq!(deadlines.len() as u64, count.div_ceil(10));
@@ -361,13 +352,13 @@ fn import_from_a_cluster_resumes_after_the_command_is_killed() {
 }
 
 /// Returns each file below a directory with its bytes' hash and its times.
-pub(crate) fn state_of(directory: &Path) -> BTreeMap<PathBuf, (u64, SystemTime)> {
+pub(crate) fn file_fingerprints(directory: &Path) -> BTreeMap<PathBuf, (u64, SystemTime)> {
     let mut files = BTreeMap::new();
     for entry in std::fs::read_dir(directory).expect("a directory") {
         let path = entry.expect("a directory").path();
         let metadata = path.metadata().expect("it is there");
         if metadata.is_dir() {
-            files.extend(state_of(&path));
+            files.extend(file_fingerprints(&path));
         }
         let mut hash = DefaultHasher::new();
         hash.write(&std::fs::read(&path).unwrap_or_default());
@@ -377,22 +368,23 @@ pub(crate) fn state_of(directory: &Path) -> BTreeMap<PathBuf, (u64, SystemTime)>
 }
 
 #[test]
-fn a_lost_majority_is_no_lost_data() {
+fn data_can_be_exported_after_losing_the_majority() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let folder = folder.path();
     {
-        let mut cluster = Cluster::found_with(SMALL, 3);
-        let ttl = "{\"key\": \"lives\", \"value\": \"\", \"ttl_ms\": 3600000}\n{\"key64\": \"_w\", \"value64\": \"AP8\"}\n";
-        assert_eq!(import(&cluster, 0, "", &(lines(500) + ttl)).status, 200);
-        done(&run(&cluster.nodes[1], &["shard", "snapshot", "1"], folder));
-        assert_eq!(import(&cluster, 0, "", &lines(900)).status, 200, "over the snapshot");
-        done(&run(&cluster.nodes[1], &["del", "k00007"], folder));
-        done(&run(&cluster.nodes[0], &["export", "-f", "live"], folder));
-        cluster.check_equal();
+        let mut cluster = ProcessCluster::bootstrap_shards(SMALL, 3);
+        let ttl =
+            "{\"key\": \"lives\", \"value\": \"\", \"ttl_ms\": 3600000}\n{\"key64\": \"_w\", \"value64\": \"AP8\"}\n";
+        assert_eq!(post_import(&cluster, 0, "", &(key_lines(500) + ttl)).status, 200);
+        expect_success(&run_cli(&cluster.nodes[1], &["shard", "snapshot", "1"], folder));
+        assert_eq!(post_import(&cluster, 0, "", &key_lines(900)).status, 200, "over the snapshot");
+        expect_success(&run_cli(&cluster.nodes[1], &["del", "k00007"], folder));
+        expect_success(&run_cli(&cluster.nodes[0], &["export", "-f", "live"], folder));
+        cluster.assert_replicas_equal();
 
         let data = cluster.nodes[1].data.clone();
         let read = ["export", "--data", data.to_str().expect("text"), "-f", "stopped"];
-        let refused = run(&cluster.nodes[1], &read, folder);
+        let refused = run_cli(&cluster.nodes[1], &read, folder);
         let why = String::from_utf8_lossy(&refused.stderr).into_owned();
         assert!(!refused.status.success() && why.contains("stop it first"), "{why}");
         assert!(!folder.join("stopped").exists(), "no file is left");
@@ -400,29 +392,29 @@ fn a_lost_majority_is_no_lost_data() {
         // The surviving node exports what it has, if the caller accepts that as it is.
         [0, 2].into_iter().for_each(|node| cluster.nodes[node].kill());
         let words = ["export", "-f", "alone", "--consistency", "stale"];
-        done(&run(&cluster.nodes[1], &words, folder));
+        expect_success(&run_cli(&cluster.nodes[1], &words, folder));
         let target = "/v1/export?consistency=stale&max_staleness=1m";
-        let answer = cluster.client(1).send("GET", target, &[], b"").expect("an answer");
-        assert_eq!(answer.header("steadfast-consistency"), Some("stale"), "{}", answer.text());
-        assert!(answer.header("steadfast-staleness-ms").is_some(), "{answer:?}");
-        assert_eq!(keys(&answer.text()).len(), 901);
+        let response = cluster.client(1).send("GET", target, &[], b"").expect("an answer");
+        assert_eq!(response.header("steadfast-consistency"), Some("stale"), "{}", response.text());
+        assert!(response.header("steadfast-staleness-ms").is_some(), "{response:?}");
+        assert_eq!(exported_keys(&response.text()).len(), 901);
 
         cluster.nodes[1].kill();
-        let before = state_of(&data);
-        let told = run(&cluster.nodes[1], &read, folder);
-        assert!(done(&told).starts_with("exported 901 keys to stopped"), "{told:?}");
-        assert!(state_of(&data) == before, "nothing there has changed");
+        let before = file_fingerprints(&data);
+        let told = run_cli(&cluster.nodes[1], &read, folder);
+        assert!(expect_success(&told).starts_with("exported 901 keys to stopped"), "{told:?}");
+        assert!(file_fingerprints(&data) == before, "nothing there has changed");
         // The node can still start from its directory.
         cluster.nodes[1].start();
         cluster.nodes[0].start();
         cluster.wait_ready();
         assert_eq!(cluster.get(1, "k00008").as_deref(), Some(&b"8"[..]));
     }
-    let second = Cluster::found_with(SMALL, 2);
-    done(&run(&second.nodes[0], &["import", "stopped"], folder));
-    done(&run(&second.nodes[0], &["export", "-f", "second"], folder));
+    let second = ProcessCluster::bootstrap_shards(SMALL, 2);
+    expect_success(&run_cli(&second.nodes[0], &["import", "stopped"], folder));
+    expect_success(&run_cli(&second.nodes[0], &["export", "-f", "second"], folder));
     let [live, alone, stopped, second] =
-        ["live", "alone", "stopped", "second"].map(|name| content(&folder.join(name)));
+        ["live", "alone", "stopped", "second"].map(|name| read_export_file(&folder.join(name)));
     assert_eq!(live.0, alone.0);
     assert_eq!(live.0, stopped.0);
     assert_eq!(live.0, second.0);
@@ -430,38 +422,35 @@ fn a_lost_majority_is_no_lost_data() {
 }
 
 #[test]
-fn a_cut_file_is_refused_and_a_cut_export_goes_on() {
-    let cluster = Cluster::found_with(STEADY, 3);
+fn a_truncated_export_file_is_refused_by_import_and_can_be_resumed() {
+    let cluster = ProcessCluster::bootstrap_shards(STEADY, 3);
     let folder = tempfile::tempdir().expect("a temporary directory");
     let folder = folder.path();
     let mut body = MANIFEST.to_owned();
     for i in 0..1_500 {
         body.push_str(&format!("{{\"key\": \"k{i:05}\", \"value\": \"{i}\"}}\n"));
     }
-    assert_eq!(import(&cluster, 0, "", &body).status, 200);
+    assert_eq!(post_import(&cluster, 0, "", &body).status, 200);
     let node = &cluster.nodes[0];
-    done(&run(node, &["export", "-f", "all"], folder));
+    expect_success(&run_cli(node, &["export", "-f", "all"], folder));
     let whole = std::fs::read(folder.join("all")).expect("it is there");
-    assert_eq!(done(&run(node, &["export"], folder)).lines().count(), 1 + 1_500 + 1 + 1);
+    assert_eq!(expect_success(&run_cli(node, &["export"], folder)).lines().count(), 1 + 1_500 + 1 + 1);
 
     std::fs::write(folder.join("all"), &whole[..whole.len() - 100]).expect("it can be written");
-    let refused = run(node, &["import", "all"], folder);
+    let refused = run_cli(node, &["import", "all"], folder);
     let why = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(refused.status.code() == Some(2) && why.contains("no end mark"), "{why}");
-    let exists = run(node, &["export", "-f", "all"], folder);
+    let exists = run_cli(node, &["export", "-f", "all"], folder);
     assert_eq!(exists.status.code(), Some(2), "a file is not overwritten");
-    done(&run(node, &["export", "-f", "all", "--resume"], folder));
+    expect_success(&run_cli(node, &["export", "-f", "all", "--resume"], folder));
     let resumed = std::fs::read(folder.join("all")).expect("it is there");
-    let without_head =
-        |bytes: &[u8]| bytes[bytes.iter().position(|b| *b == b'\n').expect("one")..].to_vec();
+    let without_head = |bytes: &[u8]| bytes[bytes.iter().position(|b| *b == b'\n').expect("one")..].to_vec();
     assert!(without_head(&resumed) == without_head(&whole), "it is whole again");
-    done(&run(node, &["import", "all", "--if-absent"], folder));
+    expect_success(&run_cli(node, &["import", "all", "--if-absent"], folder));
 
-    let mut piped =
-        command(node, &["import", "-"], folder).stdin(Stdio::piped()).spawn().expect("it runs");
+    let mut piped = cli_command(node, &["import", "-"], folder).stdin(Stdio::piped()).spawn().expect("it runs");
     let cut = format!("{MANIFEST}{{\"key\": \"piped\", \"value\": \"v\"}}\n");
-    std::io::Write::write_all(&mut piped.stdin.take().expect("a pipe"), cut.as_bytes())
-        .expect("it reads");
+    std::io::Write::write_all(&mut piped.stdin.take().expect("a pipe"), cut.as_bytes()).expect("it reads");
     let mut why = String::new();
     piped.stderr.take().expect("a pipe").read_to_string(&mut why).expect("text");
     assert_eq!(piped.wait().expect("a child of ours").code(), Some(1), "{why}");

@@ -1,67 +1,67 @@
 //! Publish and subscribe between nodes, one of which dies, and a subscriber who never reads.
 
 use crate::eventually;
-use crate::harness::Cluster;
-use crate::redis::{Redis, open_redis_ports};
+use crate::harness::ProcessCluster;
+use crate::redis::{RedisTextClient, open_redis_ports};
 
 /// Starts a cluster whose nodes serve Redis clients, and returns their ports.
-fn start() -> (Cluster, [u16; 3]) {
-    let mut cluster = Cluster::found("");
+fn start_with_redis_ports() -> (ProcessCluster, [u16; 3]) {
+    let mut cluster = ProcessCluster::bootstrap("");
     let ports = open_redis_ports(&mut cluster);
     (cluster, ports)
 }
 
 /// Subscribes at a node, and waits until `publisher`'s knows of so many subscribers.
-fn subscribe(port: u16, publisher: &mut Redis, count: usize) -> Redis {
-    let mut subscriber = Redis::connect(port);
-    assert_eq!(subscriber.ask("SUBSCRIBE news"), "[subscribe, news, 1]");
+fn subscribe(port: u16, publisher: &mut RedisTextClient, count: usize) -> RedisTextClient {
+    let mut subscriber = RedisTextClient::connect(port);
+    assert_eq!(subscriber.run_command("SUBSCRIBE news"), "[subscribe, news, 1]");
     eventually("the nodes are connected", || {
-        (publisher.ask("PUBSUB NUMSUB news") == format!("[news, {count}]")).then_some(())
+        (publisher.run_command("PUBSUB NUMSUB news") == format!("[news, {count}]")).then_some(())
     });
     subscriber
 }
 
 /// Publishes numbers, and returns how many subscribers the node of the publisher had in all.
-fn publish(publisher: &mut Redis, numbers: std::ops::Range<usize>) -> usize {
+fn publish_numbers(publisher: &mut RedisTextClient, numbers: std::ops::Range<usize>) -> usize {
     let commands = numbers.clone().map(|n| format!("PUBLISH news {n}\r\n"));
     publisher.send(&commands.collect::<String>());
-    numbers.map(|_| publisher.answer().parse::<usize>().expect("a count")).sum()
+    numbers.map(|_| publisher.read_reply().parse::<usize>().expect("a count")).sum()
 }
 
-fn hears(subscriber: &mut Redis, numbers: std::ops::Range<usize>) {
+fn expect_messages(subscriber: &mut RedisTextClient, numbers: std::ops::Range<usize>) {
     for number in numbers {
-        assert_eq!(subscriber.answer(), format!("[message, news, {number}]"));
+        assert_eq!(subscriber.read_reply(), format!("[message, news, {number}]"));
     }
 }
 
 #[test]
 fn messages_reach_subscribers_at_every_node_once() {
-    let (mut cluster, ports) = start();
-    let mut publisher = Redis::connect(ports[0]);
+    let (mut cluster, ports) = start_with_redis_ports();
+    let mut publisher = RedisTextClient::connect(ports[0]);
     let mut here = subscribe(ports[0], &mut publisher, 1);
     let mut lost = subscribe(ports[1], &mut publisher, 2);
     let mut other = subscribe(ports[2], &mut publisher, 3);
-    assert_eq!(publish(&mut publisher, 0..3_000), 3_000);
+    assert_eq!(publish_numbers(&mut publisher, 0..3_000), 3_000);
     for subscriber in [&mut here, &mut lost, &mut other] {
-        hears(subscriber, 0..3_000);
+        expect_messages(subscriber, 0..3_000);
     }
 
     // A subscriber at a node that dies misses messages until it reconnects. No other subscriber does.
     cluster.nodes[1].kill();
-    assert_eq!(publish(&mut publisher, 3_000..4_000), 1_000);
-    cluster.nodes[1].start_with(&["--redis", &format!("127.0.0.1:{}", ports[1])]);
+    assert_eq!(publish_numbers(&mut publisher, 3_000..4_000), 1_000);
+    cluster.nodes[1].start_with_flags(&["--redis", &format!("127.0.0.1:{}", ports[1])]);
     cluster.wait_ready();
     let mut back = subscribe(ports[1], &mut publisher, 3);
-    assert_eq!(publish(&mut publisher, 4_000..5_000), 1_000);
-    hears(&mut back, 4_000..5_000);
-    hears(&mut here, 3_000..5_000);
-    hears(&mut other, 3_000..5_000);
+    assert_eq!(publish_numbers(&mut publisher, 4_000..5_000), 1_000);
+    expect_messages(&mut back, 4_000..5_000);
+    expect_messages(&mut here, 3_000..5_000);
+    expect_messages(&mut other, 3_000..5_000);
 }
 
 #[test]
-fn a_subscriber_who_never_reads_is_cut_off_and_delays_nobody() {
-    let (cluster, ports) = start();
-    let mut publisher = Redis::connect(ports[0]);
+fn a_subscriber_that_never_reads_is_disconnected_and_delays_nobody() {
+    let (cluster, ports) = start_with_redis_ports();
+    let mut publisher = RedisTextClient::connect(ports[0]);
     let mut reader = subscribe(ports[1], &mut publisher, 1);
     let _silent = subscribe(ports[1], &mut publisher, 2);
     let before = cluster.nodes[1].memory_bytes("VmRSS");
@@ -69,10 +69,10 @@ fn a_subscriber_who_never_reads_is_cut_off_and_delays_nobody() {
     let message = format!("*3\r\n$7\r\nPUBLISH\r\n$4\r\nnews\r\n$1048576\r\n{payload}\r\n");
     for _ in 0..150 {
         publisher.send(&message);
-        assert_eq!(publisher.answer(), "0");
-        assert_eq!(reader.answer(), format!("[message, news, {payload}]"));
+        assert_eq!(publisher.read_reply(), "0");
+        assert_eq!(reader.read_reply(), format!("[message, news, {payload}]"));
     }
-    assert_eq!(publisher.ask("PUBSUB NUMSUB news"), "[news, 1]");
+    assert_eq!(publisher.run_command("PUBSUB NUMSUB news"), "[news, 1]");
     // The kernel updates the peak lazily: it can lie below an earlier reading.
     let grown = cluster.nodes[1].memory_bytes("VmHWM").saturating_sub(before);
     println!("{} MiB more at most", grown >> 20);

@@ -9,7 +9,7 @@ use steadfast_cli::client::kv::{Condition, Consistency};
 use steadfast_cli::client::list::Listing;
 
 use crate::eventually;
-use crate::harness::{Cluster, SMALL, STEADY};
+use crate::harness::{ProcessCluster, SMALL, STEADY};
 
 #[expect(dead_code, reason = "its main is for whoever runs it by itself")]
 #[path = "../../cli/examples/compare_and_swap.rs"]
@@ -30,29 +30,29 @@ const SHARDS: u32 = 6;
 const RACERS: usize = 4;
 const STEPS: usize = 20;
 
-fn client(cluster: &Cluster, node: usize) -> Client {
+fn client_for_node(cluster: &ProcessCluster, node: usize) -> Client {
     let endpoint = format!("http://{}", cluster.nodes[node].http);
     Client::new(&[endpoint], None).expect("a good endpoint")
 }
 
-fn runtime() -> tokio::runtime::Runtime {
+fn build_runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
 }
 
-fn wait<T>(future: impl Future<Output = T>) -> T {
-    runtime().block_on(future)
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    build_runtime().block_on(future)
 }
 
-fn routing(cluster: &Cluster, node: usize) -> Routing {
-    let answer = cluster.client(node).send("GET", "/v1/routing", &[], b"").expect("an answer");
-    serde_json::from_slice(&answer.body).expect("a routing table")
+fn fetch_routing(cluster: &ProcessCluster, node: usize) -> Routing {
+    let response = cluster.client(node).send("GET", "/v1/routing", &[], b"").expect("an answer");
+    serde_json::from_slice(&response.body).expect("a routing table")
 }
 
 /// Waits until every node knows a leader of every shard.
-fn all_led(cluster: &Cluster) {
+fn wait_for_all_leaders(cluster: &ProcessCluster) {
     for node in 0..cluster.nodes.len() {
         eventually("each shard is led", || {
-            let routing = routing(cluster, node);
+            let routing = fetch_routing(cluster, node);
             let led = routing.shards.iter().filter(|shard| shard.leader.is_some()).count();
             (led == SHARDS as usize).then_some(())
         });
@@ -61,15 +61,11 @@ fn all_led(cluster: &Cluster) {
 
 #[test]
 fn routing_table_names_leaders_even_without_majority() {
-    let mut cluster = Cluster::found_with(SMALL, SHARDS);
-    all_led(&cluster);
-    let table = routing(&cluster, 0);
-    let slots: u32 = table
-        .shards
-        .iter()
-        .flat_map(|shard| &shard.slots)
-        .map(|(first, last)| u32::from(last - first) + 1)
-        .sum();
+    let mut cluster = ProcessCluster::bootstrap_shards(SMALL, SHARDS);
+    wait_for_all_leaders(&cluster);
+    let table = fetch_routing(&cluster, 0);
+    let slots: u32 =
+        table.shards.iter().flat_map(|shard| &shard.slots).map(|(first, last)| u32::from(last - first) + 1).sum();
     assert_eq!(slots, u32::from(slot::COUNT), "every slot once: {table:?}");
     for (number, node) in (1..).zip(&cluster.nodes) {
         let known = table.nodes.iter().find(|known| known.id == number).expect("it is listed");
@@ -77,16 +73,16 @@ fn routing_table_names_leaders_even_without_majority() {
     }
     let survivor = 0;
     [1, 2].into_iter().for_each(|node| cluster.nodes[node].kill());
-    let alone = routing(&cluster, survivor);
+    let alone = fetch_routing(&cluster, survivor);
     assert_eq!((alone.map_epoch, alone.shards.len()), (table.map_epoch, table.shards.len()));
     eventually("its age shows that nobody confirms it", || {
-        routing(&cluster, survivor).age_ms.is_none_or(|age_ms| 2_000 < age_ms).then_some(())
+        fetch_routing(&cluster, survivor).age_ms.is_none_or(|age_ms| 2_000 < age_ms).then_some(())
     });
 }
 
 #[test]
-fn limits_are_those_that_are_met() {
-    let cluster = Cluster::found(&format!("{STEADY}memory_max = \"5MiB\"\n"));
+fn reported_limits_are_the_enforced_ones() {
+    let cluster = ProcessCluster::bootstrap(&format!("{STEADY}memory_max = \"5MiB\"\n"));
     let limits = cluster.client(0).send("GET", "/v1/limits", &[], b"").expect("an answer").json();
     assert_eq!(limits["memory_bytes_max"], 5 << 20);
     // Clients and balancers keep idle connections for 60 s, and must be those who close them.
@@ -94,26 +90,24 @@ fn limits_are_those_that_are_met() {
     let key_bytes_max = limits["key_bytes_max"].as_u64().expect("a number");
     for (bytes, status) in [(key_bytes_max, 201), (key_bytes_max + 1, 400)] {
         let target = format!("/v1/kv/{}", "k".repeat(usize::try_from(bytes).expect("short")));
-        let answer = cluster.client(0).send("PUT", &target, &[], b"v").expect("an answer");
-        assert_eq!(answer.status, status, "{}", answer.text());
+        let response = cluster.client(0).send("PUT", &target, &[], b"v").expect("an answer");
+        assert_eq!(response.status, status, "{}", response.text());
     }
 }
 
 #[test]
-fn a_client_that_knows_one_node_goes_to_every_leader() {
-    let cluster = Cluster::found_with(STEADY, SHARDS);
-    all_led(&cluster);
+fn a_client_given_one_node_routes_to_every_leader() {
+    let cluster = ProcessCluster::bootstrap_shards(STEADY, SHARDS);
+    wait_for_all_leaders(&cluster);
     let requests = |node: usize, status: u16| {
-        let name = format!(
-            "steadfast_http_requests_total{{route=\"kv\",method=\"PUT\",status=\"{status}\"}}"
-        );
+        let name = format!("steadfast_http_requests_total{{route=\"kv\",method=\"PUT\",status=\"{status}\"}}");
         let metrics = cluster.client(node).send("GET", "/metrics", &[], b"").expect("metrics");
         let text = metrics.text();
         let mut lines = text.lines().filter_map(|line| line.strip_prefix(&name));
         lines.next().map_or(0, |count| count.trim().parse::<u64>().expect("a number"))
     };
-    let client = client(&cluster, 0).routed();
-    wait(async {
+    let client = client_for_node(&cluster, 0).routed();
+    block_on(async {
         for n in 0..60 {
             let key = format!("key{n}");
             let stored = client.put(key.as_bytes(), "v".into(), None, &Condition::Always).await;
@@ -128,22 +122,21 @@ fn a_client_that_knows_one_node_goes_to_every_leader() {
 
 #[test]
 fn client_batches_keep_their_order_while_a_leader_dies() {
-    let mut cluster = Cluster::found_with(SMALL, SHARDS);
-    all_led(&cluster);
+    let mut cluster = ProcessCluster::bootstrap_shards(SMALL, SHARDS);
+    wait_for_all_leaders(&cluster);
     let requests = |node: usize, route: &str| {
         let name = format!("steadfast_http_requests_total{{route=\"{route}\",");
         let metrics = cluster.client(node).send("GET", "/metrics", &[], b"").expect("metrics");
         metrics.text().lines().filter(|line| line.starts_with(&name)).count()
     };
-    let client = client(&cluster, 0).routed();
-    let runtime = runtime();
+    let client = client_for_node(&cluster, 0).routed();
+    let runtime = build_runtime();
     let keys: Vec<_> = (0..200).map(|n| format!("many{n}").into_bytes()).collect();
     let ops: Vec<_> = keys.iter().map(|key| Op::put(key, key, None)).collect();
     let stored = runtime.block_on(client.batch(ops)).expect("it is answered");
     assert!(stored.results.iter().all(|item| item.status == 201), "{:?}", stored.results);
     let check = || {
-        let read =
-            runtime.block_on(client.mget(&keys, Consistency::Linearizable)).expect("an answer");
+        let read = runtime.block_on(client.mget(&keys, Consistency::Linearizable)).expect("an answer");
         let values = read.results.iter().map(|item| match &item.result {
             Some(OpResult::Get(got)) => got.value.clone().map(String::into_bytes),
             _ => None,
@@ -152,10 +145,7 @@ fn client_batches_keep_their_order_while_a_leader_dies() {
     };
     assert_eq!(check().as_ref(), Some(&keys), "each in its place");
     for node in 0..3 {
-        assert!(
-            0 < requests(node, "batch") && 0 < requests(node, "mget"),
-            "node {node} has a part"
-        );
+        assert!(0 < requests(node, "batch") && 0 < requests(node, "mget"), "node {node} has a part");
     }
     // The client's only endpoint dies; it knows the others from its table.
     cluster.nodes[0].kill();
@@ -167,19 +157,18 @@ fn client_batches_keep_their_order_while_a_leader_dies() {
 
 #[test]
 fn routing_client_survives_leader_moves_and_deaths() {
-    let mut cluster = Cluster::found_with(SMALL, SHARDS);
-    all_led(&cluster);
-    let endpoints: Vec<_> =
-        cluster.nodes.iter().map(|node| format!("http://{}", node.http)).collect();
+    let mut cluster = ProcessCluster::bootstrap_shards(SMALL, SHARDS);
+    wait_for_all_leaders(&cluster);
+    let endpoints: Vec<_> = cluster.nodes.iter().map(|node| format!("http://{}", node.http)).collect();
     let client = Client::new(&endpoints, None).expect("good endpoints").routed();
-    let runtime = runtime();
+    let runtime = build_runtime();
     let put = |n: usize| {
         let key = format!("key{n}");
         runtime.block_on(client.put(key.as_bytes(), "v".into(), None, &Condition::Always))
     };
     (0..30).for_each(|n| drop(put(n).expect("it is stored")));
     for shard in 1..=SHARDS {
-        let leader = routing(&cluster, 0).shards[shard as usize - 1].leader.expect("it is led");
+        let leader = fetch_routing(&cluster, 0).shards[shard as usize - 1].leader.expect("it is led");
         let to = leader % 3 + 1;
         let target = format!("/v1/shards/{shard}/transfer-leader");
         let body = format!("{{\"to\":{to}}}");
@@ -199,18 +188,17 @@ fn routing_client_survives_leader_moves_and_deaths() {
         }
     }
     (0..30).for_each(|n| drop(put(n).expect("the dead node is known by now")));
-    let read =
-        runtime.block_on(client.get(b"key7", Consistency::Linearizable)).expect("it is read");
+    let read = runtime.block_on(client.get(b"key7", Consistency::Linearizable)).expect("it is read");
     assert!(read.found.is_some());
 }
 
 #[test]
-fn a_set_that_many_add_to_has_all_that_they_added() {
-    let mut cluster = Cluster::found_with(SMALL, SHARDS);
-    all_led(&cluster);
+fn concurrent_set_adds_are_all_kept() {
+    let mut cluster = ProcessCluster::bootstrap_shards(SMALL, SHARDS);
+    wait_for_all_leaders(&cluster);
     let racer = |number: usize, client: Client| {
         move || {
-            let runtime = runtime();
+            let runtime = build_runtime();
             for step in 0..STEPS {
                 let item = format!("{number}.{step}");
                 let added = runtime.block_on(compare_and_swap::add(&client, b"set", &item));
@@ -220,7 +208,7 @@ fn a_set_that_many_add_to_has_all_that_they_added() {
     };
     std::thread::scope(|scope| {
         let ends: Vec<_> = (0..RACERS)
-            .map(|number| scope.spawn(racer(number, client(&cluster, number % 2).routed())))
+            .map(|number| scope.spawn(racer(number, client_for_node(&cluster, number % 2).routed())))
             .collect();
         // One that may lead, and that no racer knows by itself.
         cluster.nodes[2].kill();
@@ -232,12 +220,12 @@ fn a_set_that_many_add_to_has_all_that_they_added() {
 
 #[test]
 fn counter_has_acknowledged_increments_and_perhaps_unknown_ones() {
-    let mut cluster = Cluster::found_with(SMALL, SHARDS);
-    all_led(&cluster);
+    let mut cluster = ProcessCluster::bootstrap_shards(SMALL, SHARDS);
+    wait_for_all_leaders(&cluster);
     let racer = |client: Client| {
         move || {
             let (mut counted, mut doubtful) = (0, 0);
-            let runtime = runtime();
+            let runtime = build_runtime();
             for _ in 0..STEPS {
                 match runtime.block_on(counter::increment(&client, b"counter")) {
                     Ok(_) => counted += 1,
@@ -249,9 +237,8 @@ fn counter_has_acknowledged_increments_and_perhaps_unknown_ones() {
         }
     };
     let (counted, doubtful) = std::thread::scope(|scope| {
-        let ends: Vec<_> = (0..RACERS)
-            .map(|number| scope.spawn(racer(client(&cluster, number % 2).routed())))
-            .collect();
+        let ends: Vec<_> =
+            (0..RACERS).map(|number| scope.spawn(racer(client_for_node(&cluster, number % 2).routed()))).collect();
         cluster.nodes[2].kill();
         ends.into_iter()
             .map(|end| end.join().expect("no racer panics"))
@@ -262,18 +249,18 @@ fn counter_has_acknowledged_increments_and_perhaps_unknown_ones() {
     assert!((counted..=counted + doubtful).contains(&count), "{counted} {doubtful}: {count}");
 
     cluster.put(0, "name", b"alice");
-    let refused = wait(counter::increment(&client(&cluster, 0), b"name")).expect_err("no number");
+    let refused = block_on(counter::increment(&client_for_node(&cluster, 0), b"name")).expect_err("no number");
     assert_eq!(refused.outcome(), Outcome::NotApplied, "{refused}");
 }
 
 #[test]
 fn a_session_reads_its_own_writes_at_any_node() {
-    let cluster = Cluster::found_with(STEADY, SHARDS);
-    all_led(&cluster);
-    wait(async {
+    let cluster = ProcessCluster::bootstrap_shards(STEADY, SHARDS);
+    wait_for_all_leaders(&cluster);
+    block_on(async {
         let mut session = read_your_writes::Session::default();
         for n in 0..60 {
-            let (writes, reads) = (client(&cluster, n % 3).routed(), client(&cluster, (n + 1) % 3));
+            let (writes, reads) = (client_for_node(&cluster, n % 3).routed(), client_for_node(&cluster, (n + 1) % 3));
             let value = n.to_string();
             session.put(&writes, b"own", value.clone().into()).await.expect("it is stored");
             let read = session.get(&reads, b"own").await.expect("it is read");
@@ -284,10 +271,10 @@ fn a_session_reads_its_own_writes_at_any_node() {
 
 #[test]
 fn every_call_of_the_example_succeeds() {
-    let cluster = Cluster::found_with(STEADY, SHARDS);
-    all_led(&cluster);
-    let client = client(&cluster, 0).routed();
-    wait(async {
+    let cluster = ProcessCluster::bootstrap_shards(STEADY, SHARDS);
+    wait_for_all_leaders(&cluster);
+    let client = client_for_node(&cluster, 0).routed();
+    block_on(async {
         every_call::keys(&client).await.expect("keys");
         every_call::many(&client).await.expect("many keys");
         every_call::cluster(&client).await.expect("the cluster");

@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 use steadfast_cli::api::routing::Routing;
 
 use crate::eventually;
-use crate::harness::{Cluster, SMALL, STEADY};
-use crate::process::{PROGRAM, free};
+use crate::harness::{ProcessCluster, SMALL, STEADY};
+use crate::process::{PROGRAM, free_address};
 
 /// Shards of these clusters.
 const SHARDS: u32 = 3;
 
 /// Runs a command that knows all nodes, with some input.
-fn run(cluster: &Cluster, words: &[&str], input: &[u8]) -> Output {
+fn run_cli(cluster: &ProcessCluster, words: &[&str], input: &[u8]) -> Output {
     let endpoints: Vec<_> = cluster.nodes.iter().map(|node| node.http.to_string()).collect();
     let mut command = Command::new(PROGRAM);
     command.env_clear().env("STEADFAST_ENDPOINTS", endpoints.join(", ")).args(words);
@@ -30,29 +30,29 @@ fn run(cluster: &Cluster, words: &[&str], input: &[u8]) -> Output {
 
 /// Runs a command until it has succeeded: a busy machine has no leader now and then.
 #[track_caller]
-fn done(cluster: &Cluster, words: &[&str], input: &[u8]) -> Output {
+fn run_cli_until_ok(cluster: &ProcessCluster, words: &[&str], input: &[u8]) -> Output {
     eventually("the command succeeds", || {
-        let output = run(cluster, words, input);
+        let output = run_cli(cluster, words, input);
         println!("{:.60}: {}", words.join(" "), output.status);
         output.status.success().then_some(output)
     })
 }
 
 /// Waits until other nodes than the first lead all shards.
-fn wait_led_without_the_first(cluster: &Cluster) {
+fn wait_for_leaders_off_first(cluster: &ProcessCluster) {
     eventually("the others lead", || {
-        let answer = cluster.client(1).send("GET", "/v1/routing", &[], b"").ok()?;
-        let routing: Routing = serde_json::from_slice(&answer.body).expect("a routing table");
+        let response = cluster.client(1).send("GET", "/v1/routing", &[], b"").ok()?;
+        let routing: Routing = serde_json::from_slice(&response.body).expect("a routing table");
         let led = routing.shards.iter().all(|shard| shard.leader.is_some_and(|leader| leader != 1));
-        (led && cluster.nodes[1].answers("/readyz")).then_some(())
+        (led && cluster.nodes[1].responds_ok("/readyz")).then_some(())
     });
 }
 
 #[test]
-fn a_node_that_stands_still_costs_a_command_a_moment() {
-    let cluster = Cluster::found_with(SMALL, SHARDS);
+fn a_frozen_node_delays_a_command_only_briefly() {
+    let cluster = ProcessCluster::bootstrap_shards(SMALL, SHARDS);
     cluster.nodes[0].freeze();
-    wait_led_without_the_first(&cluster);
+    wait_for_leaders_off_first(&cluster);
     let txn = br#"{"then": [{"put": {"key": "t", "value": "1"}}]}"#;
     let batch = br#"{"put": {"key": "b", "value": "1"}}"#;
     for (words, input) in [
@@ -82,7 +82,7 @@ fn a_node_that_stands_still_costs_a_command_a_moment() {
         // A busy machine may need more than one attempt; a command that waits for the first node never succeeds.
         eventually("the command succeeds at once", || {
             let begun = Instant::now();
-            let output = run(&cluster, &words, input);
+            let output = run_cli(&cluster, &words, input);
             let took = begun.elapsed();
             println!("{words:?}: {took:?}, {output:?}");
             (output.status.code() == Some(code) && took < Duration::from_secs(5)).then_some(())
@@ -92,122 +92,115 @@ fn a_node_that_stands_still_costs_a_command_a_moment() {
 
 #[test]
 fn the_curl_command_of_a_request_stores_the_same_bytes() {
-    let cluster = Cluster::found_with(STEADY, SHARDS);
+    let cluster = ProcessCluster::bootstrap_shards(STEADY, SHARDS);
     let every_byte: Vec<u8> = (0..=u8::MAX).collect();
     let long = "it's 100% @long\n".repeat(20_000).into_bytes();
     for value in [&b""[..], b"@file", b"a\nb\n", b"-x", b"it's $HOME `id`", &every_byte, &long] {
-        let output = run(&cluster, &["--show-curl", "put", "k", "-"], value);
+        let output = run_cli(&cluster, &["--show-curl", "put", "k", "-"], value);
         let said = String::from_utf8(output.stderr).expect("text");
         assert!(output.status.success() && said.starts_with("curl "), "{said}");
-        assert!(run(&cluster, &["del", "k"], b"").status.success());
+        assert!(run_cli(&cluster, &["del", "k"], b"").status.success());
         // Too long for an argument.
         let script = cluster.root.path().join("curl.sh");
         fs::write(&script, &said).expect("a file");
         let curled = Command::new("bash").arg(&script).output().expect("there is a shell");
         assert!(curled.stdout.starts_with(b"HTTP/1.1 "), "{curled:?}");
-        assert!(
-            cluster.get(1, "k").as_deref() == Some(value),
-            "{} bytes: {said:.300}",
-            value.len()
-        );
+        assert!(cluster.get(1, "k").as_deref() == Some(value), "{} bytes: {said:.300}", value.len());
     }
 }
 
 #[test]
 fn any_number_of_keys_is_stored_read_and_deleted() {
-    let cluster = Cluster::found_with(STEADY, SHARDS);
+    let cluster = ProcessCluster::bootstrap_shards(STEADY, SHARDS);
     let names: Vec<_> = (0..1_500).map(|n| format!("k{n}")).collect();
-    let lines =
-        names.iter().map(|key| format!("{{\"put\":{{\"key\":\"{key}\",\"value\":\"v\"}}}}\n"));
-    let stored = done(&cluster, &["batch", "-"], lines.collect::<String>().as_bytes());
+    let lines = names.iter().map(|key| format!("{{\"put\":{{\"key\":\"{key}\",\"value\":\"v\"}}}}\n"));
+    let stored = run_cli_until_ok(&cluster, &["batch", "-"], lines.collect::<String>().as_bytes());
     assert_eq!(stored.stdout.split(|byte| *byte == b'\n').count(), names.len() + 2, "{stored:?}");
     let with = |command| ["-oraw", command].into_iter().chain(names.iter().map(String::as_str));
-    let read = done(&cluster, &with("mget").collect::<Vec<_>>(), b"");
+    let read = run_cli_until_ok(&cluster, &with("mget").collect::<Vec<_>>(), b"");
     assert_eq!(read.stdout, vec!["v"; names.len()].join("\0").into_bytes());
     for slip in [&["del", "--prefix", ""][..], &["del", "--prefix", "k", "1"]] {
-        assert_eq!(run(&cluster, slip, b"").status.code(), Some(2), "{slip:?}");
+        assert_eq!(run_cli(&cluster, slip, b"").status.code(), Some(2), "{slip:?}");
     }
     // With so short a timeout, it takes several requests.
-    let deleted = done(&cluster, &["del", "--prefix", "k1", "--timeout", "500ms"], b"");
+    let deleted = run_cli_until_ok(&cluster, &["del", "--prefix", "k1", "--timeout", "500ms"], b"");
     assert!(deleted.stdout.starts_with(b"deleted "), "{deleted:?}");
-    assert_eq!(done(&cluster, &["list", "k1"], b"").stdout, b"");
-    done(&cluster, &["get", "k2"], b"");
-    done(&cluster, &with("del").collect::<Vec<_>>(), b"");
-    assert_eq!(done(&cluster, &["list"], b"").stdout, b"");
+    assert_eq!(run_cli_until_ok(&cluster, &["list", "k1"], b"").stdout, b"");
+    run_cli_until_ok(&cluster, &["get", "k2"], b"");
+    run_cli_until_ok(&cluster, &with("del").collect::<Vec<_>>(), b"");
+    assert_eq!(run_cli_until_ok(&cluster, &["list"], b"").stdout, b"");
 
     for words in [&["put", "handle", "@@alice"][..], &["put", "handle", "--", "@alice"]] {
-        done(&cluster, words, b"");
-        assert_eq!(done(&cluster, &["get", "handle", "-o", "raw"], b"").stdout, b"@alice");
-        done(&cluster, &["del", "handle"], b"");
+        run_cli_until_ok(&cluster, words, b"");
+        assert_eq!(run_cli_until_ok(&cluster, &["get", "handle", "-o", "raw"], b"").stdout, b"@alice");
+        run_cli_until_ok(&cluster, &["del", "handle"], b"");
     }
-    done(&cluster, &["cluster", "wait"], b"");
+    run_cli_until_ok(&cluster, &["cluster", "wait"], b"");
 }
 
-fn text(output: &Output) -> String {
+fn combined_output(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
 }
 
-/// Restarts a node with more flags.
-fn restart(cluster: &mut Cluster, node: usize, flags: &[&str]) {
+fn restart_with_flags(cluster: &mut ProcessCluster, node: usize, flags: &[&str]) {
     cluster.nodes[node].stop();
-    cluster.nodes[node].start_with(flags);
+    cluster.nodes[node].start_with_flags(flags);
     cluster.wait_ready();
 }
 
 /// Waits until `cluster status`, which still succeeds, and the first node's log have these words.
 #[track_caller]
-fn warns(cluster: &Cluster, words: &str) {
+fn wait_for_warning(cluster: &ProcessCluster, words: &str) {
     eventually(words, || {
-        let status = text(&done(cluster, &["cluster", "status"], b""));
-        (status.contains(words) && cluster.nodes[0].said().contains(words)).then_some(())
+        let status = combined_output(&run_cli_until_ok(cluster, &["cluster", "status"], b""));
+        (status.contains(words) && cluster.nodes[0].log_output().contains(words)).then_some(())
     });
 }
 
 /// Returns CSV with 3 MB of values.
-fn more_than_fits() -> Vec<u8> {
+fn oversized_csv() -> Vec<u8> {
     (0..300).flat_map(|n| format!("k{n},{}\n", "v".repeat(10_000)).into_bytes()).collect()
 }
 
 #[test]
 fn status_and_log_warn_of_full_memory_and_an_evicted_import() {
-    let cluster = Cluster::found(&format!("{STEADY}memory_max = \"2MiB\"\n"));
+    let cluster = ProcessCluster::bootstrap(&format!("{STEADY}memory_max = \"2MiB\"\n"));
     // It fails unless all its writes are admitted before the first is applied.
-    run(&cluster, &["import", "-"], &more_than_fits());
-    let refused = run(&cluster, &["put", "more", &"v".repeat(20_000)], b"");
-    assert!(text(&refused).contains("at their limit"), "{}", text(&refused));
-    warns(&cluster, "memory is full on n");
+    run_cli(&cluster, &["import", "-"], &oversized_csv());
+    let refused = run_cli(&cluster, &["put", "more", &"v".repeat(20_000)], b"");
+    assert!(combined_output(&refused).contains("at their limit"), "{}", combined_output(&refused));
+    wait_for_warning(&cluster, "memory is full on n");
 
-    done(&cluster, &["cluster", "eviction", "lru"], b"");
-    let imported = text(&done(&cluster, &["import", "-"], &more_than_fits()));
+    run_cli_until_ok(&cluster, &["cluster", "eviction", "lru"], b"");
+    let imported = combined_output(&run_cli_until_ok(&cluster, &["import", "-"], &oversized_csv()));
     assert!(imported.contains("keys were evicted during a recent import"), "{imported}");
-    warns(&cluster, "keys were evicted during a recent import");
+    wait_for_warning(&cluster, "keys were evicted during a recent import");
     eventually("eviction has made room", || {
-        (!text(&done(&cluster, &["cluster", "status"], b"")).contains("is full")).then_some(())
+        (!combined_output(&run_cli_until_ok(&cluster, &["cluster", "status"], b"")).contains("is full")).then_some(())
     });
 }
 
 #[test]
-fn status_and_log_warn_of_settings_that_differ_or_lack() {
-    let mut cluster = Cluster::found(SMALL);
-    done(&cluster, &["import", "-"], &more_than_fits());
-    let set = text(&done(&cluster, &["cluster", "eviction", "lru"], b""));
+fn status_and_log_warn_of_differing_or_missing_settings() {
+    let mut cluster = ProcessCluster::bootstrap(SMALL);
+    run_cli_until_ok(&cluster, &["import", "-"], &oversized_csv());
+    let set = combined_output(&run_cli_until_ok(&cluster, &["cluster", "eviction", "lru"], b""));
     assert!(set.contains("warning: no memory limit is set"), "{set}");
-    warns(&cluster, "no memory limit is set on n1, n2, n3");
+    wait_for_warning(&cluster, "no memory limit is set on n1, n2, n3");
 
-    restart(&mut cluster, 2, &["--memory-max", "2MiB", "--redis-cluster", &free().to_string()]);
-    warns(&cluster, "memory is lower on n3 (memory_max = 2.0MiB)");
-    warns(&cluster, "redirected to a port that is not open on n1, n2");
+    restart_with_flags(&mut cluster, 2, &["--memory-max", "2MiB", "--redis-cluster", &free_address().to_string()]);
+    wait_for_warning(&cluster, "memory is lower on n3 (memory_max = 2.0MiB)");
+    wait_for_warning(&cluster, "redirected to a port that is not open on n1, n2");
 }
 
 #[test]
-fn wait_ends_although_an_advertised_address_is_silent() {
-    let mut cluster = Cluster::found(SMALL);
+fn cluster_wait_ends_despite_an_unresponsive_advertised_address() {
+    let mut cluster = ProcessCluster::bootstrap(SMALL);
     // It takes connections and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = silent.local_addr().expect("it is bound").to_string();
-    restart(&mut cluster, 2, &["--advertise-http", &address]);
+    restart_with_flags(&mut cluster, 2, &["--advertise-http", &address]);
     let reachable = cluster.nodes[0].http.to_string();
-    let waited =
-        run(&cluster, &["cluster", "wait", "--timeout", "25s", "--endpoint", &reachable], b"");
-    assert!(waited.status.success(), "{}", text(&waited));
+    let waited = run_cli(&cluster, &["cluster", "wait", "--timeout", "25s", "--endpoint", &reachable], b"");
+    assert!(waited.status.success(), "{}", combined_output(&waited));
 }

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit, setrlimit};
 
+use crate::bad_json::routes_from_openapi;
 use crate::eventually;
-use crate::harness::{Cluster, SMALL, STEADY, turn};
+use crate::harness::{ProcessCluster, SMALL, STEADY, acquire_shared_permit};
 use crate::input::VALUE_BYTES_MAX;
-use crate::process::Process;
-use crate::refused::routes;
+use crate::process::NodeProcess;
 
 /// Idle connections.
 const IDLE: u64 = 2_000;
@@ -22,16 +22,14 @@ const SLOW: usize = 40;
 const SLOW_BYTES_MAX: u64 = 96 << 20;
 
 #[test]
-fn two_thousand_idle_connections_hold_nobody_up() {
+fn two_thousand_idle_connections_delay_nobody() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).expect("its maximum");
-    let cluster = Cluster::found(STEADY);
+    let cluster = ProcessCluster::bootstrap(STEADY);
     let node = &cluster.nodes[0];
     let connect = |_| TcpStream::connect(node.http).expect("it listens");
     let mut idle: Vec<TcpStream> = (0..IDLE).map(connect).collect();
-    eventually("all are accepted", || {
-        (IDLE <= node.metric("steadfast_http_connections")).then_some(())
-    });
+    eventually("all are accepted", || (IDLE <= node.metric("steadfast_http_connections")).then_some(()));
     cluster.put(0, "k", b"v");
     assert_eq!(cluster.get(0, "k").as_deref(), Some(&b"v"[..]));
     // Each of them is still usable.
@@ -41,14 +39,12 @@ fn two_thousand_idle_connections_hold_nobody_up() {
     last.read_to_string(&mut said).expect("an answer");
     assert!(said.starts_with("HTTP/1.1 200") && said.ends_with("\r\n\r\nv"), "{said}");
     drop(idle);
-    eventually("they are let go", || {
-        (node.metric("steadfast_http_connections") < 10).then_some(())
-    });
+    eventually("they are let go", || (node.metric("steadfast_http_connections") < 10).then_some(()));
 }
 
 #[test]
 fn slow_clients_are_served_and_delay_nobody() {
-    let cluster = Cluster::found(STEADY);
+    let cluster = ProcessCluster::bootstrap(STEADY);
     let value = "v".repeat(64);
     let put = "PUT /v1/kv/slow?timeout=30s HTTP/1.1\r\nHost: x\r\nContent-Length: 64\r\n\r\n";
     let get = "GET /v1/kv/slow HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
@@ -71,7 +67,7 @@ fn slow_clients_are_served_and_delay_nobody() {
 
 #[test]
 fn pipelined_requests_are_answered_in_order() {
-    let cluster = Cluster::found(STEADY);
+    let cluster = ProcessCluster::bootstrap(STEADY);
     let [follower, _] = cluster.followers();
     let put = |value: usize| {
         let value = value.to_string();
@@ -80,9 +76,9 @@ fn pipelined_requests_are_answered_in_order() {
     };
     let get = || "GET /v1/kv/k HTTP/1.1\r\nHost: x\r\n\r\n".to_owned();
     let requests: Vec<_> = (0..50).flat_map(|value| [put(value), get()]).collect();
-    let answers = cluster.client(follower).pipeline(&requests).expect("they are answered");
+    let responses = cluster.client(follower).send_pipelined(&requests).expect("they are answered");
     let mut newest = 0;
-    for (value, pair) in answers.chunks(2).enumerate() {
+    for (value, pair) in responses.chunks(2).enumerate() {
         let [written, read] = pair else { panic!("they come in pairs") };
         let status = if value == 0 { 201 } else { 200 };
         assert_eq!((written.status, read.status), (status, 200), "{}", read.text());
@@ -96,23 +92,23 @@ fn pipelined_requests_are_answered_in_order() {
 }
 
 #[test]
-fn clients_that_go_away_leave_nothing_behind() {
-    let cluster = Cluster::found(SMALL);
-    let (leader, followers) = (cluster.leader(), cluster.followers());
+fn disconnected_clients_leak_no_resources() {
+    let cluster = ProcessCluster::bootstrap(SMALL);
+    let (leader, followers) = (cluster.wait_for_leader(), cluster.followers());
     cluster.put(leader, "k", b"kept");
     let node = &cluster.nodes[leader];
-    let files = node.files_open();
+    let files = node.open_file_count();
     followers.iter().for_each(|&node| cluster.nodes[node].freeze());
     let value = vec![b'x'; VALUE_BYTES_MAX];
     let length = value.len();
     for number in 0..GONE {
         let target = format!("/v1/kv/gone{number}?timeout=30s");
         let head = format!("PUT {target} HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n");
-        node.client().abandon(&[head.as_bytes(), &value].concat());
+        node.client().send_and_disconnect(&[head.as_bytes(), &value].concat());
         // Half a request, too.
-        node.client().abandon(&[head.as_bytes(), &value[..1_000]].concat());
+        node.client().send_and_disconnect(&[head.as_bytes(), &value[..1_000]].concat());
     }
-    eventually("the node let go of them", || (node.files_open() <= files).then_some(()));
+    eventually("the node let go of them", || (node.open_file_count() <= files).then_some(()));
     followers.iter().for_each(|&node| cluster.nodes[node].thaw());
     // It would be refused if those that are gone still counted.
     cluster.put(leader, "after", b"v");
@@ -121,48 +117,46 @@ fn clients_that_go_away_leave_nothing_behind() {
     let stored = (0..GONE).filter(|n| cluster.get(leader, &format!("gone{n}")).is_some()).count();
     assert!(stored <= 1, "{stored} were proposed for nobody");
     assert_eq!(cluster.get(leader, "k").as_deref(), Some(&b"kept"[..]));
-    cluster.check_equal();
+    cluster.assert_replicas_equal();
 }
 
 #[test]
-fn bytes_that_are_no_http_are_turned_away() {
-    let cluster = Cluster::found(STEADY);
+fn non_http_bytes_are_rejected() {
+    let cluster = ProcessCluster::bootstrap(STEADY);
     let node = &cluster.nodes[0];
-    let before = node.files_open();
-    for garbage in
-        [&b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03"[..], b"*1\r\n$4\r\nPING\r\n", b"\0\0\0\0"]
-    {
+    let before = node.open_file_count();
+    for garbage in [&b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03"[..], b"*1\r\n$4\r\nPING\r\n", b"\0\0\0\0"] {
         let mut bytes = garbage.to_vec();
         bytes.extend(b"\r\n\r\n");
-        if let Ok(answer) = node.client().raw(&bytes, false) {
-            assert_eq!(answer.status, 400, "{}", answer.text());
+        if let Ok(response) = node.client().send_raw(&bytes, false) {
+            assert_eq!(response.status, 400, "{}", response.text());
         }
     }
     let head = format!("GET /v1/kv/k HTTP/1.1\r\nHost: x\r\nX: {}\r\n\r\n", "x".repeat(200 << 10));
-    if let Ok(answer) = node.client().raw(head.as_bytes(), false) {
-        assert_eq!(answer.status, 431);
+    if let Ok(response) = node.client().send_raw(head.as_bytes(), false) {
+        assert_eq!(response.status, 431);
     }
     cluster.put(0, "k", b"v");
-    eventually("connections are closed", || (node.files_open() <= before + 1).then_some(()));
+    eventually("connections are closed", || (node.open_file_count() <= before + 1).then_some(()));
 }
 
 #[test]
-fn idle_clients_make_room_and_who_was_idle_longest_goes_first() {
-    let _turn = turn();
+fn the_longest_idle_client_is_evicted_at_the_connection_limit() {
+    let _turn = acquire_shared_permit();
     let root = tempfile::tempdir().expect("a temporary directory");
-    let mut node = Process::new(root.path(), "n1", STEADY);
-    node.start_with_files(300);
-    eventually("the node lives", || node.answers("/livez").then_some(()));
-    eventually("it warns", || node.said().contains("ulimit -n").then_some(()));
+    let mut node = NodeProcess::new(root.path(), "n1", STEADY);
+    node.start_with_file_limit(300);
+    eventually("the node lives", || node.responds_ok("/livez").then_some(()));
+    eventually("it warns", || node.log_output().contains("ulimit -n").then_some(()));
     let limits = node.client().send("GET", "/v1/limits", &[], b"").expect("an answer").json();
     let most = limits["connections_max"].as_u64().expect("a number");
     assert!((50..200).contains(&most), "{most}");
     // Clients and balancers close what is idle after a minute; the node must not be first.
     assert!(limits["head_ms_max"].as_u64().is_some_and(|ms| 75_000 < ms), "{limits}");
     let connect = || TcpStream::connect(node.http).expect("it listens");
-    let own_files = node.files_open();
+    let own_files = node.open_file_count();
     let mut idle: Vec<_> = (0..3 * most).map(|_| connect()).collect();
-    assert!(node.answers("/livez") && node.answers("/metrics"));
+    assert!(node.responds_ok("/livez") && node.responds_ok("/metrics"));
     assert_eq!(idle[0].read(&mut [0]).expect("it is closed in order"), 0);
     let mut last = idle.pop().expect("there are many");
     last.write_all(b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n").expect("open");
@@ -172,27 +166,26 @@ fn idle_clients_make_room_and_who_was_idle_longest_goes_first() {
 
     // Something else in the process opens files, too.
     drop((idle, last));
-    eventually("they have gone", || (node.files_open() <= own_files).then_some(()));
+    eventually("they have gone", || (node.open_file_count() <= own_files).then_some(()));
     let _idle: Vec<_> = (0..30).map(|_| connect()).collect();
-    eventually("others have come", || (own_files + 25 <= node.files_open()).then_some(()));
-    let is_open =
-        |file: &u64| std::fs::symlink_metadata(format!("/proc/{}/fd/{file}", node.pid())).is_ok();
+    eventually("others have come", || (own_files + 25 <= node.open_file_count()).then_some(()));
+    let is_open = |file: &u64| std::fs::symlink_metadata(format!("/proc/{}/fd/{file}", node.pid())).is_ok();
     let files = (0..300).filter(is_open).nth(own_files + 20);
     let limit = Rlimit { current: files, maximum: Some(300) };
     let pid = Pid::from_raw(node.pid().try_into().expect("a number")).expect("not 0");
     prlimit(Some(pid), Resource::Nofile, limit).expect("it is a child of ours");
     let _more: Vec<_> = (0..10).map(|_| connect()).collect();
-    assert!(node.answers("/livez"), "there is always somebody who can go");
-    eventually("it is said", || node.said().contains("cannot accept connections").then_some(()));
+    assert!(node.responds_ok("/livez"), "there is always somebody who can go");
+    eventually("it is said", || node.log_output().contains("cannot accept connections").then_some(()));
 }
 
 #[test]
-fn a_refused_request_does_not_take_the_next_one_with_it() {
-    let cluster = Cluster::found(STEADY);
+fn a_refused_request_does_not_break_the_next_on_its_connection() {
+    let cluster = ProcessCluster::bootstrap(STEADY);
     let node = &cluster.nodes[0];
     let body = "x".repeat(50_000);
     let next = "GET /v1/version HTTP/1.1\r\nHost: x\r\n\r\n".to_owned();
-    for (method, target) in routes(node) {
+    for (method, target) in routes_from_openapi(node) {
         // Answers to HEAD look like others, and end sooner.
         if method == "HEAD" {
             continue;
@@ -202,33 +195,33 @@ fn a_refused_request_does_not_take_the_next_one_with_it() {
             format!("Transfer-Encoding: chunked\r\n\r\n{:x}\r\n{body}\r\n0\r\n\r\n", body.len()),
         ] {
             let request = format!("{method} {target}?nonsense=1 HTTP/1.1\r\nHost: x\r\n{framing}");
-            let answers = node.client().pipeline(&[request, next.clone()]).expect("both answers");
+            let responses = node.client().send_pipelined(&[request, next.clone()]).expect("both answers");
             let probe = ["/livez", "/readyz"].contains(&target.as_str());
-            assert_eq!(answers[0].status < 400, probe, "{method} {target}");
-            assert_eq!(answers[1].status, 200, "after {method} {target}");
-            assert!(answers[1].json()["version"].is_string());
+            assert_eq!(responses[0].status < 400, probe, "{method} {target}");
+            assert_eq!(responses[1].status, 200, "after {method} {target}");
+            assert!(responses[1].json()["version"].is_string());
         }
     }
     // A body too large to skip closes the connection, but cleanly: a client that has sent it all gets its answer.
     let much = vec![b'x'; 30 << 20];
     let head = format!("PUT /v1/kv/k HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n", much.len());
     for _ in 0..5 {
-        let mut exchange = node.client().begin(format!("{head}\r\n").as_bytes());
+        let mut exchange = node.client().begin_request(format!("{head}\r\n").as_bytes());
         exchange.send(&much);
-        let answer = exchange.answer();
-        assert_eq!((answer.status, answer.header("connection")), (413, Some("close")));
+        let response = exchange.read_response();
+        assert_eq!((response.status, response.header("connection")), (413, Some("close")));
     }
     // A client that waits for 100 Continue is told at once not to send its body.
     let asked = Instant::now();
-    let exchange = node.client().begin(format!("{head}Expect: 100-continue\r\n\r\n").as_bytes());
-    let answer = exchange.answer();
-    assert_eq!((answer.status, answer.header("connection")), (413, Some("close")));
+    let exchange = node.client().begin_request(format!("{head}Expect: 100-continue\r\n\r\n").as_bytes());
+    let response = exchange.read_response();
+    assert_eq!((response.status, response.header("connection")), (413, Some("close")));
     assert!(asked.elapsed() < Duration::from_secs(3), "{:?}", asked.elapsed());
 }
 
 #[test]
-fn a_client_that_has_said_all_gets_its_answer() {
-    let cluster = Cluster::found(STEADY);
+fn a_half_closed_client_gets_its_response() {
+    let cluster = ProcessCluster::bootstrap(STEADY);
     let ask = |line: &str, rest: &str| {
         let mut stream = TcpStream::connect(cluster.nodes[0].http).expect("it listens");
         let request = format!("{line} HTTP/1.1\r\nHost: x\r\n{rest}");
@@ -254,16 +247,16 @@ fn a_client_that_has_said_all_gets_its_answer() {
 }
 
 #[test]
-fn clients_that_take_nothing_hold_little() {
-    let cluster = Cluster::found(STEADY);
+fn clients_that_never_read_hold_little_memory() {
+    let cluster = ProcessCluster::bootstrap(STEADY);
     let value = vec![b'v'; 512 << 10];
     (0..20).for_each(|n| cluster.put(0, &format!("k{n:02}"), &value));
     let node = &cluster.nodes[0];
     let before = node.memory_bytes("VmRSS");
     for target in ["/v1/kv?values=true&timeout=30s", "/v1/export?timeout=30s"] {
         let request = format!("GET {target} HTTP/1.1\r\nHost: x\r\n\r\n");
-        let mut slow: Vec<_> = (0..SLOW).map(|_| node.client().begin(request.as_bytes())).collect();
-        slow.iter().for_each(crate::http::Exchange::answered);
+        let mut slow: Vec<_> = (0..SLOW).map(|_| node.client().begin_request(request.as_bytes())).collect();
+        slow.iter().for_each(crate::http::PendingHttpRequest::wait_for_response_start);
         eventually("what it holds for them is bounded", || {
             let held = node.memory_bytes("VmRSS").saturating_sub(before);
             println!("{target}: {} MiB more for {SLOW} clients", held >> 20);
@@ -273,13 +266,13 @@ fn clients_that_take_nothing_hold_little() {
         // Once the others have gone, one that was slow gets its answer whole.
         let last = slow.pop().expect("there are many");
         drop(slow);
-        assert_eq!(last.answer().status, 200);
+        assert_eq!(last.read_response().status, 200);
     }
 }
 
 #[test]
 fn bodies_of_tiny_elements_stay_within_the_memory_limit() {
-    let cluster = Cluster::found_alone("memory_limit = \"256MiB\"\n", 1);
+    let cluster = ProcessCluster::bootstrap_exclusive("memory_limit = \"256MiB\"\n", 1);
     let node = &cluster.nodes[0];
     let before = node.memory_bytes("VmHWM");
     // Each is refused, the line of the import only for its last item.
@@ -293,8 +286,8 @@ fn bodies_of_tiny_elements_stay_within_the_memory_limit() {
         let body = [start, &element.repeat((4 << 20) / element.len()), end].concat();
         let media = if route == "import" { "application/x-ndjson" } else { "application/json" };
         let (target, headers) = (format!("/v1/{route}?timeout=30s"), [("Content-Type", media)]);
-        let answer = node.client().send("POST", &target, &headers, body.as_bytes());
-        assert_eq!(answer.expect("an answer").status, status, "{route}");
+        let response = node.client().send("POST", &target, &headers, body.as_bytes());
+        assert_eq!(response.expect("an answer").status, status, "{route}");
         let more = node.memory_bytes("VmHWM") - before;
         println!("{route}: the peak is {} MiB higher", more >> 20);
         assert!(more < 48 << 20, "{route}");

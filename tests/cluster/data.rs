@@ -3,78 +3,76 @@
 use serde_json::{Value, json};
 
 use crate::eventually;
-use crate::harness::{Cluster, SMALL, STEADY};
-use crate::http::Answer;
+use crate::harness::{ProcessCluster, SMALL, STEADY};
+use crate::http::TestHttpResponse;
 
 const JSON: (&str, &str) = ("Content-Type", "application/json");
 
-/// Sends a JSON body.
-fn post(cluster: &Cluster, node: usize, target: &str, body: &Value) -> Answer {
+fn post_json(cluster: &ProcessCluster, node: usize, target: &str, body: &Value) -> TestHttpResponse {
     let body = body.to_string();
     cluster.client(node).send("POST", target, &[JSON], body.as_bytes()).expect("an answer")
 }
 
 #[test]
-fn numbers_are_counted_at_any_node_and_bounds_hold() {
-    let cluster = Cluster::found(STEADY);
+fn increments_work_at_any_node_and_respect_bounds() {
+    let cluster = ProcessCluster::bootstrap(STEADY);
     let mut threads = Vec::new();
     for node in 0..3 {
         let mut client = cluster.client(node);
         threads.push(std::thread::spawn(move || {
             let sums = (0..50).map(|_| {
-                let answer = client.send("POST", "/v1/incr/hits", &[], b"").expect("an answer");
-                assert_eq!(answer.status, 200, "{}", answer.text());
-                let json = answer.json();
-                assert_eq!(answer.header("etag"), Some(&*format!("{}", json["revision"])));
+                let response = client.send("POST", "/v1/incr/hits", &[], b"").expect("an answer");
+                assert_eq!(response.status, 200, "{}", response.text());
+                let json = response.json();
+                assert_eq!(response.header("etag"), Some(&*format!("{}", json["revision"])));
                 json["value"].as_str().expect("a string").parse::<u32>().expect("a number")
             });
             sums.collect::<Vec<_>>()
         }));
     }
-    let mut sums: Vec<u32> =
-        threads.into_iter().flat_map(|thread| thread.join().expect("no panic")).collect();
+    let mut sums: Vec<u32> = threads.into_iter().flat_map(|thread| thread.join().expect("no panic")).collect();
     sums.sort_unstable();
     assert_eq!(sums, (1..=150).collect::<Vec<_>>(), "each sum is given once");
     assert_eq!(cluster.get(2, "hits").as_deref(), Some(&b"150"[..]));
 
-    let stock = |node, body| post(&cluster, node, "/v1/incr/stock?timeout=5s", &body);
-    let answer = stock(0, json!({"by": -1, "initial": 2, "min": 0, "ttl": "10m"})).json();
-    assert_eq!((&answer["value"], &answer["created"]), (&json!("1"), &json!(true)));
-    let left = answer["expires_in_ms"].as_u64().expect("it expires");
+    let stock = |node, body| post_json(&cluster, node, "/v1/incr/stock?timeout=5s", &body);
+    let response = stock(0, json!({"by": -1, "initial": 2, "min": 0, "ttl": "10m"})).json();
+    assert_eq!((&response["value"], &response["created"]), (&json!("1"), &json!(true)));
+    let left = response["expires_in_ms"].as_u64().expect("it expires");
     assert!(left <= 600_000, "{left}");
-    let answer = stock(1, json!({"by": -1, "min": 0})).json();
-    assert_eq!((&answer["value"], &answer["created"]), (&json!("0"), &json!(false)));
-    assert!(answer["expires_in_ms"].is_u64(), "it keeps its time to live: {answer}");
-    let answer = stock(2, json!({"by": -1, "min": 0}));
-    assert_eq!((answer.status, &*answer.code()), (409, "past-bound"), "{}", answer.text());
-    let ends_in_ms = answer.json()["expires_in_ms"].as_u64().expect("it expires");
-    let retry_after = answer.header("retry-after").expect("then it begins anew");
+    let response = stock(1, json!({"by": -1, "min": 0})).json();
+    assert_eq!((&response["value"], &response["created"]), (&json!("0"), &json!(false)));
+    assert!(response["expires_in_ms"].is_u64(), "it keeps its time to live: {response}");
+    let response = stock(2, json!({"by": -1, "min": 0}));
+    assert_eq!((response.status, &*response.problem_code()), (409, "past-bound"), "{}", response.text());
+    let ends_in_ms = response.json()["expires_in_ms"].as_u64().expect("it expires");
+    let retry_after = response.header("retry-after").expect("then it begins anew");
     assert_eq!(retry_after, ends_in_ms.div_ceil(1_000).to_string());
     assert_eq!(cluster.get(0, "stock").as_deref(), Some(&b"0"[..]));
 
     cluster.put(0, "name", b"alice");
-    let answer = post(&cluster, 1, "/v1/incr/name", &json!({}));
-    assert_eq!((answer.status, &*answer.code()), (409, "not-a-number"));
-    assert_eq!(answer.json()["outcome"], "not_applied");
+    let response = post_json(&cluster, 1, "/v1/incr/name", &json!({}));
+    assert_eq!((response.status, &*response.problem_code()), (409, "not-a-number"));
+    assert_eq!(response.json()["outcome"], "not_applied");
     assert_eq!(cluster.get(0, "name").as_deref(), Some(&b"alice"[..]));
-    cluster.check_equal();
+    cluster.assert_replicas_equal();
 }
 
 #[test]
-fn a_transaction_is_carried_out_as_a_whole_or_not_at_all() {
-    let cluster = Cluster::found_with(STEADY, 3);
-    let txn = |node, body: Value| post(&cluster, node, "/v1/txn", &body);
+fn transactions_are_atomic() {
+    let cluster = ProcessCluster::bootstrap_shards(STEADY, 3);
+    let txn = |node, body: Value| post_json(&cluster, node, "/v1/txn", &body);
     let both = json!([
         {"put": {"key": "{a}x", "value": "1"}}, {"put": {"key": "{a}y", "value": "2", "ttl": "1h"}}
     ]);
-    let answer = txn(0, json!({"if": [{"key": "{a}x", "exists": false}], "then": both}));
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    let revision = answer.json()["revision"].as_str().expect("it changed something").to_owned();
-    assert_eq!(answer.header("steadfast-revision"), Some(&*revision));
+    let response = txn(0, json!({"if": [{"key": "{a}x", "exists": false}], "then": both}));
+    assert_eq!(response.status, 200, "{}", response.text());
+    let revision = response.json()["revision"].as_str().expect("it changed something").to_owned();
+    assert_eq!(response.header("steadfast-revision"), Some(&*revision));
     for key in ["%7Ba%7Dx", "%7Ba%7Dy"] {
-        let answer = cluster.client(1).send("GET", &format!("/v1/kv/{key}"), &[], b"");
-        let answer = answer.expect("an answer");
-        assert_eq!(answer.header("steadfast-revision"), Some(&*revision), "they share one");
+        let response = cluster.client(1).send("GET", &format!("/v1/kv/{key}"), &[], b"");
+        let response = response.expect("an answer");
+        assert_eq!(response.header("steadfast-revision"), Some(&*revision), "they share one");
     }
 
     let move_all = json!({
@@ -97,17 +95,17 @@ fn a_transaction_is_carried_out_as_a_whole_or_not_at_all() {
     let steps = json!([
         {"delete": {"key": "{a}x"}}, {"incr": {"key": "{a}y", "by": -1, "min": 0}}
     ]);
-    let answer = txn(0, json!({ "then": steps }));
-    assert_eq!((answer.status, &*answer.code()), (409, "past-bound"), "{}", answer.text());
-    assert!(answer.text().contains("then[1]"), "{}", answer.text());
+    let response = txn(0, json!({ "then": steps }));
+    assert_eq!((response.status, &*response.problem_code()), (409, "past-bound"), "{}", response.text());
+    assert!(response.text().contains("then[1]"), "{}", response.text());
     assert_eq!(cluster.get(2, "%7Ba%7Dx").as_deref(), Some(&b"3"[..]));
 
     let across = json!([{"get": {"key": "foo"}}, {"get": {"key": "bar"}}]);
-    let answer = txn(1, json!({ "then": across }));
-    assert_eq!((answer.status, &*answer.code()), (422, "cross-slot"), "{}", answer.text());
-    assert!(answer.text().contains("slot 5061: bar; slot 12182: foo"), "{}", answer.text());
+    let response = txn(1, json!({ "then": across }));
+    assert_eq!((response.status, &*response.problem_code()), (422, "cross-slot"), "{}", response.text());
+    assert!(response.text().contains("slot 5061: bar; slot 12182: foo"), "{}", response.text());
     let untyped = cluster.client(0).send("POST", "/v1/txn", &[], b"{}").expect("an answer");
-    assert_eq!((untyped.status, &*untyped.code()), (415, "not-json"));
+    assert_eq!((untyped.status, &*untyped.problem_code()), (415, "not-json"));
 
     let large = "v".repeat(900 << 10);
     for key in ["{a}l1", "{a}l2", "{a}l3"] {
@@ -118,26 +116,24 @@ fn a_transaction_is_carried_out_as_a_whole_or_not_at_all() {
         {"delete": {"key": "{a}x"}}, {"get": {"key": "{a}l1"}}, {"get": {"key": "{a}l2"}},
         {"get": {"key": "{a}l3"}}
     ]);
-    let answer = txn(2, json!({ "then": gets }));
-    assert_eq!((answer.status, &*answer.code()), (422, "answer-too-large"), "{}", answer.text());
+    let response = txn(2, json!({ "then": gets }));
+    assert_eq!((response.status, &*response.problem_code()), (422, "answer-too-large"), "{}", response.text());
     assert_eq!(cluster.get(0, "%7Ba%7Dx").as_deref(), Some(&b"3"[..]), "it was not deleted");
-    cluster.check_equal();
+    cluster.assert_replicas_equal();
 }
 
 #[test]
-fn many_keys_are_written_and_read_at_once_wherever_they_are() {
-    let cluster = Cluster::found_with(STEADY, 4);
-    let puts: Vec<_> = (0..1_000)
-        .map(|i| json!({"put": {"key": format!("k{i}"), "value": format!("{i}")}}))
-        .collect();
-    let answer = post(&cluster, 0, "/v1/batch?timeout=30s", &json!({ "ops": puts }));
-    assert_eq!((answer.status, answer.header("steadfast-batch-failed")), (200, Some("0")));
-    let results = answer.json()["results"].as_array().expect("a list").clone();
+fn batch_and_mget_span_shards() {
+    let cluster = ProcessCluster::bootstrap_shards(STEADY, 4);
+    let puts: Vec<_> = (0..1_000).map(|i| json!({"put": {"key": format!("k{i}"), "value": format!("{i}")}})).collect();
+    let response = post_json(&cluster, 0, "/v1/batch?timeout=30s", &json!({ "ops": puts }));
+    assert_eq!((response.status, response.header("steadfast-batch-failed")), (200, Some("0")));
+    let results = response.json()["results"].as_array().expect("a list").clone();
     assert_eq!(results.len(), 1_000);
     assert!(results.iter().all(|it| it["status"] == 201 && it["outcome"] == "applied"));
     let keys: Vec<_> = (0..1_000).map(|i| format!("k{i}")).collect();
-    let answer = post(&cluster, 1, "/v1/mget?timeout=30s", &json!({ "keys": keys }));
-    let results = answer.json()["results"].as_array().expect("a list").clone();
+    let response = post_json(&cluster, 1, "/v1/mget?timeout=30s", &json!({ "keys": keys }));
+    let results = response.json()["results"].as_array().expect("a list").clone();
     for (i, item) in results.iter().enumerate() {
         assert_eq!(item["result"]["get"]["value"], i.to_string(), "they come in order: {item}");
     }
@@ -154,34 +150,30 @@ fn many_keys_are_written_and_read_at_once_wherever_they_are() {
         {"incr": {"key": "k1", "max": 0}},
         {"get": {"key64": "_w"}},
     ]});
-    let answer = post(&cluster, 2, "/v1/batch", &ops);
-    assert_eq!(answer.header("steadfast-batch-failed"), Some("2"), "{}", answer.text());
-    let items = answer.json()["results"].clone();
-    let statuses: Vec<_> =
-        items.as_array().expect("a list").iter().map(|item| item["status"].clone()).collect();
+    let response = post_json(&cluster, 2, "/v1/batch", &ops);
+    assert_eq!(response.header("steadfast-batch-failed"), Some("2"), "{}", response.text());
+    let items = response.json()["results"].clone();
+    let statuses: Vec<_> = items.as_array().expect("a list").iter().map(|item| item["status"].clone()).collect();
     assert_eq!(json!(statuses), json!([201, 200, 412, 200, 201, 204, 404, 409, 200]), "{items}");
     assert_eq!(items[1]["result"]["incr"]["value"], "5");
     assert_eq!(items[2]["problem"]["current"], items[1]["result"]["incr"]["revision"]);
-    assert_eq!(
-        (&items[2]["outcome"], &items[7]["outcome"]),
-        (&json!("not_applied"), &json!("not_applied"))
-    );
+    assert_eq!((&items[2]["outcome"], &items[7]["outcome"]), (&json!("not_applied"), &json!("not_applied")));
     assert_eq!(items[3]["result"]["get"]["value"], "5");
     assert_eq!(items[7]["problem"]["code"], "past-bound");
     assert_eq!(items[8]["result"]["get"]["value64"], "_w");
-    cluster.check_equal();
+    cluster.assert_replicas_equal();
 }
 
 #[test]
 fn mget_without_majority_serves_stale_reads_only() {
-    let mut cluster = Cluster::found(SMALL);
+    let mut cluster = ProcessCluster::bootstrap(SMALL);
     cluster.put(0, "k", b"v");
-    let status = |cluster: &Cluster, query: &str| {
-        let answer = post(cluster, 0, &format!("/v1/mget?{query}"), &json!({"keys": ["k"]}));
-        assert_eq!(answer.status, 200, "{}", answer.text());
-        answer.json()["results"][0]["status"].clone()
+    let status = |cluster: &ProcessCluster, query: &str| {
+        let response = post_json(cluster, 0, &format!("/v1/mget?{query}"), &json!({"keys": ["k"]}));
+        assert_eq!(response.status, 200, "{}", response.text());
+        response.json()["results"][0]["status"].clone()
     };
-    let stale = |cluster: &Cluster| (status(cluster, "consistency=stale") == 200).then_some(());
+    let stale = |cluster: &ProcessCluster| (status(cluster, "consistency=stale") == 200).then_some(());
     eventually("the replica here has the key", || stale(&cluster));
     [1, 2].into_iter().for_each(|node| cluster.nodes[node].kill());
     eventually("it needs nobody", || stale(&cluster));
@@ -191,26 +183,26 @@ fn mget_without_majority_serves_stale_reads_only() {
 
 #[test]
 fn batch_checks_conditions_and_reports_each_operation() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = ProcessCluster::bootstrap(SMALL);
     cluster.put(0, "k", b"1");
     let refused = json!({"ops": [
         {"delete": {"key": "k", "if": {"revision": "999"}}},
         {"incr": {"key": "k", "if": {"exists": false}}},
         {"put": {"key": "k", "value": "2", "if": {"revision": "999"}}},
     ]});
-    let answer = post(&cluster, 1, "/v1/batch", &refused).json();
-    let statuses: Vec<_> = (0..3).map(|at| answer["results"][at]["status"].clone()).collect();
-    assert_eq!(json!(statuses), json!([412, 412, 412]), "{answer}");
+    let response = post_json(&cluster, 1, "/v1/batch", &refused).json();
+    let statuses: Vec<_> = (0..3).map(|at| response["results"][at]["status"].clone()).collect();
+    assert_eq!(json!(statuses), json!([412, 412, 412]), "{response}");
     assert_eq!(cluster.get(2, "k").as_deref(), Some(&b"1"[..]));
 
     // A leader that still considers itself the leader, while its followers receive nothing.
-    let leader = cluster.leader();
+    let leader = cluster.wait_for_leader();
     cluster.followers().into_iter().for_each(|node| cluster.nodes[node].freeze());
     let both = json!({"ops": [{"put": {"key": "k", "value": "2"}}, {"get": {"key": "other"}}]});
-    let answer = post(&cluster, leader, "/v1/batch?timeout=300ms", &both);
-    let failed = answer.header("steadfast-batch-failed").map(str::to_owned);
-    let items = answer.json()["results"].clone();
-    cluster.nodes.iter().for_each(crate::process::Process::thaw);
+    let response = post_json(&cluster, leader, "/v1/batch?timeout=300ms", &both);
+    let failed = response.header("steadfast-batch-failed").map(str::to_owned);
+    let items = response.json()["results"].clone();
+    cluster.nodes.iter().for_each(crate::process::NodeProcess::thaw);
     let said = |at: usize| (items[at]["status"].clone(), items[at]["outcome"].clone());
     assert_eq!(said(0), (json!(504), json!("unknown")), "{items}");
     assert_eq!(said(1), (json!(503), json!("not_applied")), "{items}");
@@ -218,31 +210,30 @@ fn batch_checks_conditions_and_reports_each_operation() {
 }
 
 #[test]
-fn full_answer_omits_all_later_values_of_the_slot() {
-    let cluster = Cluster::found(STEADY);
+fn a_full_response_omits_all_later_values_of_the_slot() {
+    let cluster = ProcessCluster::bootstrap(STEADY);
     // Fifteen fit, and leave some room.
     let value = vec![b'v'; (1 << 20) - 100];
     let mut keys: Vec<_> = (0..16).map(|i| format!("{{s}}{i}")).collect();
-    keys.iter()
-        .for_each(|key| cluster.put(0, &key.replace('{', "%7B").replace('}', "%7D"), &value));
+    keys.iter().for_each(|key| cluster.put(0, &key.replace('{', "%7B").replace('}', "%7D"), &value));
     cluster.put(0, "%7Bs%7Dsmall", b"v");
     keys.push("{s}small".to_owned());
-    let answer = post(&cluster, 1, "/v1/mget?timeout=30s", &json!({ "keys": keys })).json();
-    let last = &answer["results"][16];
+    let response = post_json(&cluster, 1, "/v1/mget?timeout=30s", &json!({ "keys": keys })).json();
+    let last = &response["results"][16];
     assert_eq!((&last["status"], &last["problem"]["code"]), (&json!(503), &json!("response-full")));
 }
 
 #[test]
-fn full_answer_marks_items_that_can_be_asked_for_again() {
-    let cluster = Cluster::found(STEADY);
+fn a_full_response_marks_omitted_items_as_retryable() {
+    let cluster = ProcessCluster::bootstrap(STEADY);
     let value = vec![b'v'; 1 << 20];
     let keys: Vec<_> = (0..20).map(|i| format!("k{i}")).collect();
     keys.iter().for_each(|key| cluster.put(0, key, &value));
     let mut left = keys;
     for _ in 0..2 {
-        let answer = post(&cluster, 1, "/v1/mget?timeout=30s", &json!({ "keys": left }));
-        assert!(answer.body.len() <= 16 << 20, "{} bytes", answer.body.len());
-        let results = answer.json()["results"].as_array().expect("a list").clone();
+        let response = post_json(&cluster, 1, "/v1/mget?timeout=30s", &json!({ "keys": left }));
+        assert!(response.body.len() <= 16 << 20, "{} bytes", response.body.len());
+        let results = response.json()["results"].as_array().expect("a list").clone();
         let missing: Vec<_> = results.iter().filter(|it| it["status"] == 503).collect();
         assert!(missing.iter().all(|it| it["problem"]["code"] == "response-full"));
         assert!(missing.iter().all(|it| it["problem"]["retry"] == "safe"));
@@ -253,19 +244,19 @@ fn full_answer_marks_items_that_can_be_asked_for_again() {
 }
 
 /// Lists keys, a page after another, and calls `between` after each.
-fn list(
-    cluster: &mut Cluster,
+fn list_all_pages(
+    cluster: &mut ProcessCluster,
     node: usize,
     query: &str,
-    mut between: impl FnMut(&mut Cluster),
+    mut between: impl FnMut(&mut ProcessCluster),
 ) -> Vec<Value> {
     let (mut items, mut cursor) = (Vec::new(), String::new());
     loop {
         let target = format!("/v1/kv?{query}&timeout=10s{cursor}");
         let page = eventually("a page is answered", || {
-            let answer = cluster.client(node).send("GET", &target, &[], b"").ok()?;
-            assert!(matches!(answer.status, 200 | 503), "{}", answer.text());
-            (answer.status == 200).then(|| answer.json())
+            let response = cluster.client(node).send("GET", &target, &[], b"").ok()?;
+            assert!(matches!(response.status, 200 | 503), "{}", response.text());
+            (response.status == 200).then(|| response.json())
         });
         items.extend(page["items"].as_array().expect("a list").clone());
         between(cluster);
@@ -277,13 +268,12 @@ fn list(
 }
 
 /// Stores `count` keys, and returns them in order.
-fn fill(cluster: &Cluster, count: usize) -> Vec<String> {
+fn fill_keys(cluster: &ProcessCluster, count: usize) -> Vec<String> {
     let keys: Vec<_> = (0..count).map(|i| format!("list/{i:06}")).collect();
     for chunk in keys.chunks(1_000) {
-        let ops: Vec<_> =
-            chunk.iter().map(|key| json!({"put": {"key": key, "value": "v"}})).collect();
-        let answer = post(cluster, 0, "/v1/batch?timeout=30s", &json!({ "ops": ops }));
-        assert_eq!(answer.header("steadfast-batch-failed"), Some("0"), "{}", answer.text());
+        let ops: Vec<_> = chunk.iter().map(|key| json!({"put": {"key": key, "value": "v"}})).collect();
+        let response = post_json(cluster, 0, "/v1/batch?timeout=30s", &json!({ "ops": ops }));
+        assert_eq!(response.header("steadfast-batch-failed"), Some("0"), "{}", response.text());
     }
     keys
 }
@@ -294,14 +284,14 @@ fn a_list_has_every_key_once_in_order_while_a_leader_dies() {
         Ok(text) => text.parse().expect("STEADFAST_TEST_KEYS is a number"),
         Err(_) => 3_000,
     };
-    let mut cluster = Cluster::found_with(SMALL, 6);
-    let keys = fill(&cluster, count);
+    let mut cluster = ProcessCluster::bootstrap_shards(SMALL, 6);
+    let keys = fill_keys(&cluster, count);
     cluster.put(0, "other", b"v");
-    let victim = cluster.leader();
+    let victim = cluster.wait_for_leader();
     let asked = (victim + 1) % 3;
     // Pages go on while the leader is gone and others take over.
-    let items = list(&mut cluster, asked, "prefix=list/&limit=250", |cluster| {
-        if cluster.nodes[victim].runs() {
+    let items = list_all_pages(&mut cluster, asked, "prefix=list/&limit=250", |cluster| {
+        if cluster.nodes[victim].is_running() {
             cluster.nodes[victim].kill();
         }
     });
@@ -310,8 +300,8 @@ fn a_list_has_every_key_once_in_order_while_a_leader_dies() {
 }
 
 #[test]
-fn a_list_shows_values_and_lives_and_no_key_that_is_gone() {
-    let mut cluster = Cluster::found_with(STEADY, 3);
+fn a_list_shows_values_and_ttls_and_omits_removed_keys() {
+    let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 3);
     let ops = json!({"ops": [
         {"put": {"key": "b", "value": "2", "ttl": "1h"}},
         {"put": {"key": "a", "value": "1"}},
@@ -320,9 +310,9 @@ fn a_list_shows_values_and_lives_and_no_key_that_is_gone() {
         {"delete": {"key": "gone"}},
         {"put": {"key": "short", "value": "x", "ttl": "1ms"}},
     ]});
-    assert_eq!(post(&cluster, 0, "/v1/batch", &ops).header("steadfast-batch-failed"), Some("0"));
+    assert_eq!(post_json(&cluster, 0, "/v1/batch", &ops).header("steadfast-batch-failed"), Some("0"));
     eventually("it is gone", || cluster.get(1, "short").is_none().then_some(()));
-    let items = list(&mut cluster, 2, "values=true&limit=2", |_| ());
+    let items = list_all_pages(&mut cluster, 2, "values=true&limit=2", |_| ());
     let shown: Vec<_> = items.iter().map(|it| (it["key"].clone(), it["value"].clone())).collect();
     let expected = [(json!("a"), json!("1")), (json!("b"), json!("2")), (Value::Null, Value::Null)];
     assert_eq!(shown, expected, "{items:?}");
@@ -330,14 +320,14 @@ fn a_list_shows_values_and_lives_and_no_key_that_is_gone() {
     assert!(items[1]["expires_in_ms"].as_u64().is_some_and(|ms| ms <= 3_600_000));
     // Well formed, and of a cluster of another id.
     let foreign = "AQAAAAAAAAAAAAAAAAAAAAFh";
-    let answer = cluster.client(0).send("GET", &format!("/v1/kv?cursor={foreign}"), &[], b"");
-    let answer = answer.expect("an answer");
-    assert_eq!((answer.status, &*answer.code()), (400, "bad-cursor"), "{}", answer.text());
+    let response = cluster.client(0).send("GET", &format!("/v1/kv?cursor={foreign}"), &[], b"");
+    let response = response.expect("an answer");
+    assert_eq!((response.status, &*response.problem_code()), (400, "bad-cursor"), "{}", response.text());
 }
 
 #[test]
 fn every_node_reads_the_latest_write_in_its_own_replica() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = ProcessCluster::bootstrap(SMALL);
     let read = |node: usize, timeout: &str| {
         let target = format!("/v1/kv/k?timeout={timeout}");
         let headers = [("Steadfast-Route", "local")];
@@ -353,7 +343,7 @@ fn every_node_reads_the_latest_write_in_its_own_replica() {
         }
     }
     // A frozen leader: no other node knows whether there is something newer.
-    let (leader, [one, other]) = (cluster.leader(), cluster.followers());
+    let (leader, [one, other]) = (cluster.wait_for_leader(), cluster.followers());
     cluster.nodes[leader].freeze();
     assert_eq!(read(one, "100ms").status, 503);
     eventually("another leads", || {
@@ -366,23 +356,20 @@ fn every_node_reads_the_latest_write_in_its_own_replica() {
 }
 
 #[test]
-fn requests_mean_what_other_programs_mean_by_them() {
-    let cluster = Cluster::found(&format!("{STEADY}memory_max = \"8MiB\"\n"));
+fn requests_follow_common_http_conventions() {
+    let cluster = ProcessCluster::bootstrap(&format!("{STEADY}memory_max = \"8MiB\"\n"));
     let send = |method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]| {
         cluster.client(1).send(method, target, headers, body).expect("an answer")
     };
     // In a query a plus is a space, in a path it is itself.
     cluster.put(0, "two%20words", b"1");
     cluster.put(0, "two+words", b"2");
-    for (prefix, key) in
-        [("two+w", "two words"), ("two%20w", "two words"), ("two%2Bw", "two+words")]
-    {
+    for (prefix, key) in [("two+w", "two words"), ("two%20w", "two words"), ("two%2Bw", "two+words")] {
         let listed = send("GET", &format!("/v1/kv?prefix={prefix}"), &[], b"").json();
         assert_eq!((&listed["items"][0]["key"], &listed["items"][1]), (&json!(key), &Value::Null));
     }
 
-    let tag =
-        send("GET", "/v1/kv/two+words", &[], b"").header("etag").expect("it has one").to_owned();
+    let tag = send("GET", "/v1/kv/two+words", &[], b"").header("etag").expect("it has one").to_owned();
     for (known, status) in [
         (tag.clone(), 304),
         (format!("W/{tag}"), 304),
@@ -390,13 +377,11 @@ fn requests_mean_what_other_programs_mean_by_them() {
         ("W/\"x\", \"y\"".to_owned(), 200),
     ] {
         for method in ["GET", "HEAD"] {
-            let answer = send(method, "/v1/kv/two+words", &[("If-None-Match", &known)], b"");
-            assert_eq!(answer.status, status, "{method} {known}");
+            let response = send(method, "/v1/kv/two+words", &[("If-None-Match", &known)], b"");
+            assert_eq!(response.status, status, "{method} {known}");
         }
     }
-    for (header, value, status) in
-        [("Content-Range", "bytes 0-0/9", 400), ("Content-Encoding", "gzip", 415)]
-    {
+    for (header, value, status) in [("Content-Range", "bytes 0-0/9", 400), ("Content-Encoding", "gzip", 415)] {
         assert_eq!(send("PUT", "/v1/kv/two+words", &[(header, value)], b"x").status, status);
     }
     assert_eq!(cluster.get(2, "two+words").as_deref(), Some(&b"2"[..]));
@@ -407,51 +392,48 @@ fn requests_mean_what_other_programs_mean_by_them() {
         }
     }
 
-    operations_are_called_by_their_words(&cluster);
-    what_does_not_grow_a_full_node_succeeds(&cluster);
+    check_command_route(&cluster);
+    check_writes_on_full_node(&cluster);
 }
 
 /// Calls operations over HTTP.
-fn operations_are_called_by_their_words(cluster: &Cluster) {
+fn check_command_route(cluster: &ProcessCluster) {
     for (words, result) in [
         (json!(["EXPIRE", "two words", "60"]), json!(1)),
         (json!(["expire", "absent", 60]), json!(0)),
         (json!(["GET", {"base64url": "dHdvIHdvcmRz"}]), json!("1")),
         (json!(["GET", "absent"]), Value::Null),
     ] {
-        let answer = post(cluster, 0, "/v1/command", &words);
-        assert_eq!((answer.status, answer.json()), (200, json!({"result": result})), "{words}");
-        assert_eq!(answer.header("steadfast-shard"), Some("1"));
+        let response = post_json(cluster, 0, "/v1/command", &words);
+        assert_eq!((response.status, response.json()), (200, json!({"result": result})), "{words}");
+        assert_eq!(response.header("steadfast-shard"), Some("1"));
     }
-    for (words, status, code) in [
-        (json!(["NOTHING", "k"]), 400, "bad-command"),
-        (json!([]), 400, "bad-command"),
-        (json!({}), 400, "bad-json"),
-    ] {
-        let answer = post(cluster, 0, "/v1/command", &words);
-        assert_eq!((answer.status, &*answer.code()), (status, code), "{words}: {}", answer.text());
+    for (words, status, code) in
+        [(json!(["NOTHING", "k"]), 400, "bad-command"), (json!([]), 400, "bad-command"), (json!({}), 400, "bad-json")]
+    {
+        let response = post_json(cluster, 0, "/v1/command", &words);
+        assert_eq!((response.status, &*response.problem_code()), (status, code), "{words}: {}", response.text());
     }
 }
 
 /// At its memory limit a node accepts writes that do not grow it.
-fn what_does_not_grow_a_full_node_succeeds(cluster: &Cluster) {
-    let send = |method: &str, target: &str, body: &[u8]| {
-        cluster.client(1).send(method, target, &[], body).expect("an answer")
-    };
+fn check_writes_on_full_node(cluster: &ProcessCluster) {
+    let send =
+        |method: &str, target: &str, body: &[u8]| cluster.client(1).send(method, target, &[], body).expect("an answer");
     cluster.put(0, "%7Ba%7Dn", b"10");
     cluster.put(0, "%7Ba%7Dbig", &[b'x'; 100_000]);
     let (mut size, mut filled) = (1 << 20, 0);
     while 0 < size {
-        let answer = send("PUT", &format!("/v1/kv/fill{filled}"), &vec![b'x'; size]);
-        match answer.status {
+        let response = send("PUT", &format!("/v1/kv/fill{filled}"), &vec![b'x'; size]);
+        match response.status {
             201 => filled += 1,
             507 => size /= 2,
-            status => panic!("{status}: {}", answer.text()),
+            status => panic!("{status}: {}", response.text()),
         }
     }
-    assert_eq!(send("PUT", "/v1/kv/some-more", b"").code(), "memory-full");
+    assert_eq!(send("PUT", "/v1/kv/some-more", b"").problem_code(), "memory-full");
     assert_eq!(send("POST", "/v1/incr/%7Ba%7Dn", b"").status, 200, "it is as long as before");
     let shrinks = json!({"then": [{"put": {"key": "{a}big", "value": "small"}}]});
-    assert_eq!(post(cluster, 2, "/v1/txn", &shrinks).status, 200);
+    assert_eq!(post_json(cluster, 2, "/v1/txn", &shrinks).status, 200);
     assert_eq!(send("PUT", "/v1/kv/some-more", b"").status, 201, "there is room again");
 }

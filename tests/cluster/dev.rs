@@ -14,10 +14,10 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{LocalModes, tcgetattr};
 use tempfile::TempDir;
 
-use crate::harness::{Turn, turn};
-use crate::http::Client;
-use crate::process::{PROGRAM, free_base};
-use crate::{eventually, within};
+use crate::harness::{ClusterRunPermit, acquire_shared_permit};
+use crate::http::TestHttpClient;
+use crate::process::{PROGRAM, free_base_port};
+use crate::{eventually, eventually_within};
 
 /// How long dev may take until its cluster answers, unoptimised and beside other tests.
 const UP_MAX: Duration = Duration::from_secs(15);
@@ -25,33 +25,33 @@ const UP_MAX: Duration = Duration::from_secs(15);
 const END_MAX: Duration = Duration::from_secs(10);
 
 /// A dev process, with its temporary directory and its output.
-pub(crate) struct Dev {
+pub(crate) struct DevProcess {
     child: Child,
     started: Instant,
     pub(crate) base_port: u16,
     root: TempDir,
-    _turn: Turn,
+    _turn: ClusterRunPermit,
 }
 
-impl Dev {
+impl DevProcess {
     /// Starts it without a terminal.
     pub(crate) fn start(flags: &[&str]) -> Self {
-        Self::start_with(turn(), flags, Stdio::null(), &[])
+        Self::start_with(acquire_shared_permit(), flags, Stdio::null(), &[])
     }
 
     /// The same for tests that count on their leaders: a machine that stalls causes no election.
     pub(crate) fn start_steady() -> Self {
         let timers = [("STEADFAST_ELECTION_MS_MIN", "2000"), ("STEADFAST_ELECTION_MS_MAX", "2500")];
-        Self::start_with(turn(), &[], Stdio::null(), &timers)
+        Self::start_with(acquire_shared_permit(), &[], Stdio::null(), &timers)
     }
 
-    fn start_with(turn: Turn, flags: &[&str], stdin: Stdio, env: &[(&str, &str)]) -> Self {
-        let base_port = free_base();
-        Self::start_at(turn, base_port, flags, stdin, env)
+    fn start_with(turn: ClusterRunPermit, flags: &[&str], stdin: Stdio, env: &[(&str, &str)]) -> Self {
+        let base_port = free_base_port();
+        Self::start_at_port(turn, base_port, flags, stdin, env)
     }
 
-    fn start_at(
-        turn: Turn,
+    fn start_at_port(
+        turn: ClusterRunPermit,
         base_port: u16,
         flags: &[&str],
         stdin: Stdio,
@@ -60,29 +60,27 @@ impl Dev {
         let root = tempfile::tempdir().expect("a temporary directory");
         fs::create_dir(root.path().join("tmp")).expect("a directory");
         let started = Instant::now();
-        let child = command(root.path(), base_port, flags, stdin, env).spawn();
+        let child = dev_command(root.path(), base_port, flags, stdin, env).spawn();
         let child = child.expect("the program starts");
         Self { child, started, base_port, root, _turn: turn }
     }
 
-    /// Starts it again, after it has ended.
-    fn again(&mut self, flags: &[&str]) {
-        let child = command(self.root.path(), self.base_port, flags, Stdio::null(), &[]).spawn();
+    fn restart(&mut self, flags: &[&str]) {
+        let child = dev_command(self.root.path(), self.base_port, flags, Stdio::null(), &[]).spawn();
         self.child = child.expect("the program starts");
     }
 
-    /// Returns its standard output and standard error.
-    fn said(&self) -> (String, String) {
+    fn output(&self) -> (String, String) {
         let read = |name| fs::read_to_string(self.root.path().join(name)).expect("text");
         (read("stdout"), read("stderr"))
     }
 
     /// Waits until it has printed this, and returns all its output since `from`.
     #[track_caller]
-    fn says(&mut self, words: &str, from: usize) -> String {
+    fn wait_for_output(&mut self, words: &str, from: usize) -> String {
         let waiting = format!("dev says {words:?}");
         eventually(&waiting, || {
-            let (stdout, stderr) = self.said();
+            let (stdout, stderr) = self.output();
             let ended = self.child.try_wait().expect("it is a child of ours");
             assert!(ended.is_none() || stdout[from..].contains(words), "{stdout}\n{stderr}");
             stdout[from..].contains(words).then(|| stdout[from..].to_owned())
@@ -91,8 +89,8 @@ impl Dev {
 
     /// Waits until the cluster is up, and returns the processes of its nodes.
     #[track_caller]
-    pub(crate) fn up(&mut self) -> Vec<u32> {
-        let said = self.says("/v1/kv/greeting", 0);
+    pub(crate) fn wait_until_up(&mut self) -> Vec<u32> {
+        let said = self.wait_for_output("/v1/kv/greeting", 0);
         assert!(said.starts_with("healthy: 3/3 nodes"), "{said}");
         let pids = said.split("  pid ").skip(1).filter_map(|rest| rest.split_whitespace().next());
         let pids: Vec<_> = pids.map(|pid| pid.parse().expect("a number")).collect();
@@ -101,7 +99,7 @@ impl Dev {
     }
 
     /// Prepares a script that was written for a cluster at the usual ports.
-    pub(crate) fn script(&self, script: &str) -> Command {
+    pub(crate) fn script_command(&self, script: &str) -> Command {
         let tens = self.base_port / 10;
         let endpoints: Vec<_> = (1..=3).map(|n| format!("http://127.0.0.1:{tens}{n}")).collect();
         let script = script.replace("127.0.0.1:730", &format!("127.0.0.1:{tens}"));
@@ -111,50 +109,44 @@ impl Dev {
         command
     }
 
-    pub(crate) fn client(&self, node: u16) -> Client {
-        Client::new(SocketAddr::from((Ipv4Addr::LOCALHOST, self.base_port + node)))
+    pub(crate) fn client(&self, node: u16) -> TestHttpClient {
+        TestHttpClient::new(SocketAddr::from((Ipv4Addr::LOCALHOST, self.base_port + node)))
     }
 
-    pub(crate) fn signal(&self, signal: Signal) {
+    pub(crate) fn send_signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).expect("it is a child of ours");
     }
 
     #[track_caller]
-    pub(crate) fn ends(&mut self) -> ExitStatus {
-        within(END_MAX, "dev ends", || self.child.try_wait().expect("it is a child of ours"))
+    pub(crate) fn wait_for_exit(&mut self) -> ExitStatus {
+        eventually_within(END_MAX, "dev ends", || self.child.try_wait().expect("it is a child of ours"))
     }
 
     /// Checks that no process, no port and no temporary directory is left.
     #[track_caller]
-    fn leaves_nothing(&self, pids: &[u32]) {
+    fn assert_cleaned_up(&self, pids: &[u32]) {
         let tmp = self.root.path().join("tmp");
         let ports = (1..=3).flat_map(|n| [self.base_port + n, self.base_port + 100 + n]);
         let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-        within(END_MAX, "the nodes, their ports and the temporary directory are gone", || {
+        eventually_within(END_MAX, "the nodes, their ports and the temporary directory are gone", || {
             let empty = fs::read_dir(&tmp).expect("it is ours").next().is_none();
-            let ended = pids.iter().all(|pid| !runs(*pid));
+            let ended = pids.iter().all(|pid| !is_process_running(*pid));
             (empty && ended && ports.clone().all(is_free)).then_some(())
         });
     }
 }
 
-impl Drop for Dev {
+impl Drop for DevProcess {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            println!("dev said: {:?}", self.said());
+            println!("dev said: {:?}", self.output());
         }
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
-fn command(
-    root: &Path,
-    base_port: u16,
-    flags: &[&str],
-    stdin: Stdio,
-    env: &[(&str, &str)],
-) -> Command {
+fn dev_command(root: &Path, base_port: u16, flags: &[&str], stdin: Stdio, env: &[(&str, &str)]) -> Command {
     let create = |name| File::create(root.join(name)).expect("a file");
     let mut command = Command::new(PROGRAM);
     command.env_clear().env("TMPDIR", root.join("tmp")).envs(env.iter().copied());
@@ -164,14 +156,14 @@ fn command(
 }
 
 /// Returns whether a process runs. One that has ended and was not waited for does not.
-fn runs(pid: u32) -> bool {
+fn is_process_running(pid: u32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit(')').next().is_some_and(|rest| !rest.is_empty() && !rest.starts_with(" Z"))
 }
 
-fn ends_on(signal: Signal) {
-    let mut dev = Dev::start(&[]);
-    let pids = dev.up();
+fn check_clean_exit_on(signal: Signal) {
+    let mut dev = DevProcess::start(&[]);
+    let pids = dev.wait_until_up();
     let took = dev.started.elapsed();
     println!("up after {took:?}");
     assert!(took < UP_MAX, "{took:?}");
@@ -179,62 +171,62 @@ fn ends_on(signal: Signal) {
     assert_eq!(put.status, 201, "{}", put.text());
     let get = dev.client(3).send("GET", "/v1/kv/k", &[], b"").expect("an answer");
     assert_eq!(get.body, b"v");
-    dev.signal(signal);
-    assert!(dev.ends().success());
-    dev.leaves_nothing(&pids);
-    let (_, stderr) = dev.said();
+    dev.send_signal(signal);
+    assert!(dev.wait_for_exit().success());
+    dev.assert_cleaned_up(&pids);
+    let (_, stderr) = dev.output();
     assert!(stderr.lines().all(|line| line.contains("unoptimised build")), "{stderr}");
 }
 
 #[test]
-fn an_unoptimised_build_says_that_it_is_one() {
+fn a_debug_build_prints_a_warning() {
     let version = Command::new(PROGRAM).arg("--version").output().expect("the program starts");
-    let mut dev = Dev::start(&["--nodes", "1", "--shards", "1"]);
-    dev.says("/v1/kv/greeting", 0);
-    for said in [String::from_utf8_lossy(&version.stdout).into_owned(), dev.said().1] {
+    let mut dev = DevProcess::start(&["--nodes", "1", "--shards", "1"]);
+    dev.wait_for_output("/v1/kv/greeting", 0);
+    for said in [String::from_utf8_lossy(&version.stdout).into_owned(), dev.output().1] {
         assert_eq!(said.contains("unoptimised build"), cfg!(unoptimised), "{said}");
     }
 }
 
 #[test]
-fn dev_answers_soon_and_ctrl_c_leaves_nothing_behind() {
-    ends_on(Signal::INT);
+fn dev_starts_quickly_and_ctrl_c_leaves_nothing_behind() {
+    check_clean_exit_on(Signal::INT);
 }
 
 #[test]
 fn dev_leaves_nothing_behind_on_sigterm() {
-    ends_on(Signal::TERM);
+    check_clean_exit_on(Signal::TERM);
 }
 
 #[test]
-fn dev_runs_one_node_and_never_two() {
-    let mut dev = Dev::start(&["--nodes", "1"]);
-    let said = dev.says("/v1/kv/greeting", 0);
+fn dev_accepts_one_node_but_refuses_two() {
+    let mut dev = DevProcess::start(&["--nodes", "1"]);
+    let said = dev.wait_for_output("/v1/kv/greeting", 0);
     assert!(said.starts_with("healthy: 1/1 nodes") && said.contains("can lose no node"), "{said}");
     let put = dev.client(1).send("PUT", "/v1/kv/k", &[], b"v").expect("an answer");
     assert_eq!(put.status, 201, "{}", put.text());
-    dev.signal(Signal::INT);
-    assert!(dev.ends().success());
-    dev.leaves_nothing(&[]);
-    dev.again(&["--nodes", "2"]);
-    assert_eq!(dev.ends().code(), Some(2));
-    assert!(dev.said().1.contains("1, or 3 to 9"), "{}", dev.said().1);
+    dev.send_signal(Signal::INT);
+    assert!(dev.wait_for_exit().success());
+    dev.assert_cleaned_up(&[]);
+    dev.restart(&["--nodes", "2"]);
+    assert_eq!(dev.wait_for_exit().code(), Some(2));
+    assert!(dev.output().1.contains("1, or 3 to 9"), "{}", dev.output().1);
 }
 
 #[test]
-fn dev_that_is_killed_takes_its_nodes_along_stopped_ones_too() {
-    let mut dev = Dev::start(&[]);
-    let pids = dev.up();
+fn killing_dev_kills_its_nodes_including_frozen_ones() {
+    let mut dev = DevProcess::start(&[]);
+    let pids = dev.wait_until_up();
     let stopped = i32::try_from(pids[1]).ok().and_then(Pid::from_raw).expect("a process");
     kill_process(stopped, Signal::STOP).expect("it runs");
-    dev.signal(Signal::KILL);
-    dev.ends();
-    dev.leaves_nothing(&pids);
+    dev.send_signal(Signal::KILL);
+    dev.wait_for_exit();
+    dev.assert_cleaned_up(&pids);
 }
 
 #[test]
-fn a_node_whose_dev_is_gone_already_does_not_start() {
-    let _turn = turn();
+fn a_node_whose_dev_parent_has_exited_does_not_start() {
+    let _turn = acquire_shared_permit();
     let root = tempfile::tempdir().expect("a temporary directory");
     let (data, mut start) = (root.path().join("n1"), Command::new(PROGRAM));
     start.env_clear().args(["start", "--parent", "1", "--data"]).arg(&data);
@@ -246,12 +238,12 @@ fn a_node_whose_dev_is_gone_already_does_not_start() {
 
 #[test]
 fn dev_names_the_port_that_is_in_use_and_starts_nothing() {
-    let (turn, base_port) = (turn(), free_base());
+    let (turn, base_port) = (acquire_shared_permit(), free_base_port());
     let taken = base_port + 102;
     let _listener = TcpListener::bind((Ipv4Addr::LOCALHOST, taken)).expect("a free port");
-    let mut dev = Dev::start_at(turn, base_port, &[], Stdio::null(), &[]);
-    assert_eq!(dev.ends().code(), Some(1));
-    let (stdout, stderr) = dev.said();
+    let mut dev = DevProcess::start_at_port(turn, base_port, &[], Stdio::null(), &[]);
+    assert_eq!(dev.wait_for_exit().code(), Some(1));
+    let (stdout, stderr) = dev.output();
     let names = format!("port {taken} (node 2, for its peers) is in use");
     assert!(stderr.contains(&names) && stderr.contains("--base-port"), "{stderr}");
     assert_eq!(stdout, "");
@@ -260,62 +252,62 @@ fn dev_names_the_port_that_is_in_use_and_starts_nothing() {
 }
 
 #[test]
-fn dev_shows_what_a_node_said_that_died_at_its_start() {
+fn dev_shows_the_log_of_a_node_that_died_at_startup() {
     let env = [("STEADFAST_HEARTBEAT_MS", "1")];
-    let mut dev = Dev::start_with(turn(), &[], Stdio::null(), &env);
-    assert_eq!(dev.ends().code(), Some(1));
-    let (_, stderr) = dev.said();
+    let mut dev = DevProcess::start_with(acquire_shared_permit(), &[], Stdio::null(), &env);
+    assert_eq!(dev.wait_for_exit().code(), Some(1));
+    let (_, stderr) = dev.output();
     assert!(stderr.contains("exited unexpectedly: exit status: 2"), "{stderr}");
     assert!(stderr.contains("heartbeat_ms = 1: it must be at least 10"), "{stderr}");
-    dev.leaves_nothing(&[]);
+    dev.assert_cleaned_up(&[]);
 }
 
 #[test]
-fn dev_keeps_its_data_where_it_is_told_and_goes_on_with_it() {
+fn dev_resumes_from_a_given_data_directory() {
     let home = tempfile::tempdir().expect("a temporary directory");
     let data = home.path().join("kept");
     let data_flag = ["--data", data.to_str().expect("text")];
-    let mut dev = Dev::start(&data_flag);
-    let pids = dev.up();
+    let mut dev = DevProcess::start(&data_flag);
+    let pids = dev.wait_until_up();
     let put = dev.client(2).send("PUT", "/v1/kv/k", &[], b"kept").expect("an answer");
     assert_eq!(put.status, 201, "{}", put.text());
     let asked = Instant::now();
-    dev.signal(Signal::INT);
-    assert!(dev.ends().success());
+    dev.send_signal(Signal::INT);
+    assert!(dev.wait_for_exit().success());
     println!("ended in order after {:?}", asked.elapsed());
-    dev.leaves_nothing(&pids);
+    dev.assert_cleaned_up(&pids);
     for n in 1..=3 {
         let log = fs::read_to_string(data.join(format!("n{n}.log"))).expect("a log");
         assert!(log.contains("stopped"), "it ended in order: {log}");
     }
 
-    dev.again(&data_flag);
-    let pids = dev.up();
-    assert!(dev.said().0.contains("resumed in"), "{}", dev.said().0);
+    dev.restart(&data_flag);
+    let pids = dev.wait_until_up();
+    assert!(dev.output().0.contains("resumed in"), "{}", dev.output().0);
     let get = dev.client(1).send("GET", "/v1/kv/k", &[], b"").expect("an answer");
     assert_eq!(get.body, b"kept");
-    dev.signal(Signal::TERM);
-    assert!(dev.ends().success());
-    dev.leaves_nothing(&pids);
+    dev.send_signal(Signal::TERM);
+    assert!(dev.wait_for_exit().success());
+    dev.assert_cleaned_up(&pids);
 
-    dev.again(&[data_flag.as_slice(), &["--nodes", "5"]].concat());
-    assert_eq!(dev.ends().code(), Some(2));
-    let (_, stderr) = dev.said();
+    dev.restart(&[data_flag.as_slice(), &["--nodes", "5"]].concat());
+    assert_eq!(dev.wait_for_exit().code(), Some(2));
+    let (_, stderr) = dev.output();
     assert!(stderr.contains("holds a cluster with --nodes 3"), "{stderr}");
-    dev.again(&["--data", home.path().to_str().expect("text")]);
-    assert_eq!(dev.ends().code(), Some(2));
-    assert!(dev.said().1.contains("neither empty nor"), "{}", dev.said().1);
+    dev.restart(&["--data", home.path().to_str().expect("text")]);
+    assert_eq!(dev.wait_for_exit().code(), Some(2));
+    assert!(dev.output().1.contains("neither empty nor"), "{}", dev.output().1);
     assert!(data.join("n1").is_dir(), "nothing was changed");
 }
 
 #[test]
-fn what_dev_prints_can_be_pasted_also_with_a_token() {
+fn commands_printed_by_dev_work_also_with_a_token() {
     let home = tempfile::tempdir().expect("a temporary directory");
     let file = home.path().join("my token");
     fs::write(&file, "not-easily-guessed-0123").expect("a new file");
-    let mut dev = Dev::start(&["--token-file", file.to_str().expect("text")]);
-    dev.up();
-    let said = dev.said().0;
+    let mut dev = DevProcess::start(&["--token-file", file.to_str().expect("text")]);
+    dev.wait_until_up();
+    let said = dev.output().0;
     let (_, commands) = said.split_once("In another terminal:\n").expect("it shows commands");
     let commands = commands.split("\nno terminal").next().unwrap_or_default();
     let mut shell = Command::new("sh");
@@ -324,17 +316,17 @@ fn what_dev_prints_can_be_pasted_also_with_a_token() {
     let printed = String::from_utf8_lossy(&pasted.stdout);
     assert!(pasted.status.success(), "{commands}: {pasted:?}");
     assert!(printed.contains("healthy") && printed.ends_with("\r\n\r\nhello"), "{printed}");
-    dev.signal(Signal::INT);
-    assert!(dev.ends().success());
+    dev.send_signal(Signal::INT);
+    assert!(dev.wait_for_exit().success());
 }
 
 /// A terminal: what a person types into, and what dev reads from.
-struct Terminal {
+struct PseudoTerminal {
     person: File,
     program: File,
 }
 
-impl Terminal {
+impl PseudoTerminal {
     fn new() -> Self {
         let person = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
         grantpt(&person).expect("ours");
@@ -351,27 +343,27 @@ impl Terminal {
     }
 
     /// Returns whether keys are delivered without Enter.
-    fn is_taken(&self) -> bool {
+    fn is_raw_mode(&self) -> bool {
         !tcgetattr(&self.program).expect("a terminal").local_modes.contains(LocalModes::ICANON)
     }
 
-    fn types(&mut self, keys: &str) {
+    fn type_keys(&mut self, keys: &str) {
         self.person.write_all(keys.as_bytes()).expect("it takes keys");
     }
 }
 
 #[test]
-fn dev_obeys_keys_and_gives_the_terminal_back() {
-    let mut terminal = Terminal::new();
+fn dev_handles_key_presses_and_restores_the_terminal() {
+    let mut terminal = PseudoTerminal::new();
     let before = tcgetattr(&terminal.program).expect("a terminal").local_modes;
-    let mut dev = Dev::start_with(turn(), &[], terminal.stdin(), &[]);
-    let pids = dev.up();
-    dev.says("?  help", 0);
-    assert!(terminal.is_taken());
-    let mut press = |dev: &mut Dev, key: &str, words: &[&str]| {
-        let from = dev.said().0.len();
-        terminal.types(key);
-        words.iter().map(|words| dev.says(words, from)).last().unwrap_or_default()
+    let mut dev = DevProcess::start_with(acquire_shared_permit(), &[], terminal.stdin(), &[]);
+    let pids = dev.wait_until_up();
+    dev.wait_for_output("?  help", 0);
+    assert!(terminal.is_raw_mode());
+    let mut press = |dev: &mut DevProcess, key: &str, words: &[&str]| {
+        let from = dev.output().0.len();
+        terminal.type_keys(key);
+        words.iter().map(|words| dev.wait_for_output(words, from)).last().unwrap_or_default()
     };
     press(&mut dev, "s", &["healthy: 3/3 nodes"]);
     let killed = press(&mut dev, "k", &["is killed; it led shard", "a leader again, after"]);
@@ -385,20 +377,20 @@ fn dev_obeys_keys_and_gives_the_terminal_back() {
     println!("{killed}");
 
     // A node that nobody here killed.
-    let from = dev.said().0.len();
-    let survivor = pids.iter().find(|pid| runs(**pid)).expect("not all were killed");
+    let from = dev.output().0.len();
+    let survivor = pids.iter().find(|pid| is_process_running(**pid)).expect("not all were killed");
     let survivor = i32::try_from(*survivor).ok().and_then(Pid::from_raw).expect("a process");
     kill_process(survivor, Signal::KILL).expect("it runs");
-    dev.says("exited unexpectedly: signal: 9", from);
-    let from = dev.said().0.len();
-    terminal.types("r");
-    dev.says("healthy again", from);
+    dev.wait_for_output("exited unexpectedly: signal: 9", from);
+    let from = dev.output().0.len();
+    terminal.type_keys("r");
+    dev.wait_for_output("healthy again", from);
 
-    terminal.types("q");
-    assert!(dev.ends().success());
+    terminal.type_keys("q");
+    assert!(dev.wait_for_exit().success());
     let after = tcgetattr(&terminal.program).expect("a terminal").local_modes;
     assert_eq!(after, before);
-    dev.leaves_nothing(&pids);
+    dev.assert_cleaned_up(&pids);
     let mut echoed = [0; 1];
     // Nothing was echoed: what there is to read comes from what is written now.
     terminal.program.write_all(b"!").expect("a terminal");

@@ -5,35 +5,34 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use crate::eventually;
-use crate::harness::{Cluster, SMALL};
-use crate::process::Process;
-use crate::segments::batches;
+use crate::harness::{ProcessCluster, SMALL};
+use crate::process::NodeProcess;
+use crate::segments::read_wal_batches;
 
 /// Writes of the history that each directory has.
 const WRITES: usize = 20;
 const VALUE_BYTES: usize = 1_000;
 
-/// Returns a cluster that has a history.
-fn with_history() -> Cluster {
-    let cluster = Cluster::found(SMALL);
-    write_some(&cluster, "early");
+fn cluster_with_writes() -> ProcessCluster {
+    let cluster = ProcessCluster::bootstrap(SMALL);
+    write_keys(&cluster, "early");
     cluster
 }
 
-fn write_some(cluster: &Cluster, prefix: &str) {
-    let node = (0..3).find(|&node| cluster.nodes[node].runs()).expect("one runs");
+fn write_keys(cluster: &ProcessCluster, prefix: &str) {
+    let node = (0..3).find(|&node| cluster.nodes[node].is_running()).expect("one runs");
     for i in 0..WRITES {
         cluster.put(node, &format!("{prefix}{i}"), &[b'v'; VALUE_BYTES]);
     }
 }
 
-fn copy(from: &Path, to: &Path) {
+fn copy_directory(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("a directory");
     for entry in fs::read_dir(from).expect("a directory") {
         let entry = entry.expect("a directory");
         let target = to.join(entry.file_name());
         if entry.file_type().expect("a type").is_dir() {
-            copy(&entry.path(), &target);
+            copy_directory(&entry.path(), &target);
         } else {
             fs::copy(entry.path(), target).expect("a file");
         }
@@ -41,197 +40,194 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// The others must not have been harmed.
-fn still_serves(cluster: &Cluster) {
-    let node = (0..3).find(|&node| cluster.nodes[node].runs()).expect("one runs");
+fn assert_still_serves(cluster: &ProcessCluster) {
+    let node = (0..3).find(|&node| cluster.nodes[node].is_running()).expect("one runs");
     assert_eq!(cluster.get(node, "early0").as_deref(), Some(&[b'v'; VALUE_BYTES][..]));
     cluster.put(node, "late", b"v");
 }
 
 #[test]
 fn the_log_of_another_directory_is_refused() {
-    let mut cluster = with_history();
+    let mut cluster = cluster_with_writes();
     cluster.nodes[0].kill();
     cluster.nodes[1].kill();
     let (mine, other) = (cluster.nodes[0].data.join("log"), cluster.nodes[1].data.join("log"));
     fs::remove_dir_all(&mine).expect("a log");
-    copy(&other, &mine);
-    cluster.nodes[0]
-        .refuses(&["belongs to the log of directory", "restore this directory's own files"]);
+    copy_directory(&other, &mine);
+    cluster.nodes[0].assert_start_fails(&["belongs to the log of directory", "restore this directory's own files"]);
     cluster.nodes[1].start();
     cluster.wait_ready();
-    still_serves(&cluster);
+    assert_still_serves(&cluster);
 }
 
 #[test]
 fn a_log_with_one_foreign_segment_is_refused() {
-    let mut cluster = with_history();
+    let mut cluster = cluster_with_writes();
     cluster.nodes[0].kill();
     cluster.nodes[1].kill();
-    let first = |node: &Process| batches(&node.data).remove(0).path;
+    let first = |node: &NodeProcess| read_wal_batches(&node.data).remove(0).path;
     fs::copy(first(&cluster.nodes[1]), first(&cluster.nodes[0])).expect("a segment");
-    cluster.nodes[0].refuses(&["belongs to the log of directory"]);
+    cluster.nodes[0].assert_start_fails(&["belongs to the log of directory"]);
 }
 
 #[test]
 fn a_deleted_log_is_refused() {
-    let mut cluster = with_history();
+    let mut cluster = cluster_with_writes();
     let node = &mut cluster.nodes[2];
     node.kill();
     let log = node.data.join("log");
     for file in fs::read_dir(&log).expect("a log") {
         fs::remove_file(file.expect("a log").path()).expect("a segment");
     }
-    node.refuses(&["damaged", "wipe the directory and add it as a new node"]);
+    node.assert_start_fails(&["damaged", "wipe the directory and add it as a new node"]);
     fs::remove_dir(&log).expect("an empty directory");
-    node.refuses(&["log", "new node"]);
-    still_serves(&cluster);
+    node.assert_start_fails(&["log", "new node"]);
+    assert_still_serves(&cluster);
 }
 
 #[test]
 fn a_wiped_directory_does_not_vote_under_its_old_id() {
-    let mut cluster = with_history();
+    let mut cluster = cluster_with_writes();
     let node = &mut cluster.nodes[2];
     node.kill();
     fs::remove_dir_all(&node.data).expect("a directory");
     node.start();
-    eventually("the node lives", || node.answers("/livez").then_some(()));
-    let answer = node.client().send("GET", "/v1/kv/early0", &[], b"").expect("an answer");
-    assert_eq!((answer.status, answer.code().as_str()), (503, "no-cluster"));
-    still_serves(&cluster);
+    eventually("the node lives", || node.responds_ok("/livez").then_some(()));
+    let response = node.client().send("GET", "/v1/kv/early0", &[], b"").expect("an answer");
+    assert_eq!((response.status, response.problem_code().as_str()), (503, "no-cluster"));
+    assert_still_serves(&cluster);
     // It belongs to no cluster: the one that had its address does not readmit it automatically.
-    let answer = cluster.init(2, &cluster.peers());
-    assert_eq!(answer.status, 409, "{}", answer.text());
-    still_serves(&cluster);
+    let response = cluster.request_init(2, &cluster.peer_addresses());
+    assert_eq!(response.status, 409, "{}", response.text());
+    assert_still_serves(&cluster);
 }
 
 #[test]
-fn a_copy_from_before_is_refused_by_the_peers() {
-    let mut cluster = with_history();
+fn a_restored_old_directory_is_refused_by_the_peers() {
+    let mut cluster = cluster_with_writes();
     cluster.nodes[2].stop();
     let copied = cluster.root.path().join("copied");
-    copy(&cluster.nodes[2].data, &copied);
+    copy_directory(&cluster.nodes[2].data, &copied);
     cluster.nodes[2].start();
     cluster.wait_ready();
-    write_some(&cluster, "more");
-    cluster.check_equal();
+    write_keys(&cluster, "more");
+    cluster.assert_replicas_equal();
     cluster.nodes[2].kill();
     let original = std::mem::replace(&mut cluster.nodes[2].data, copied);
     cluster.nodes[2].start();
-    cluster.nodes[2].ends_saying(&["copy"]);
-    still_serves(&cluster);
+    cluster.nodes[2].assert_exits_with_error(&["copy"]);
+    assert_still_serves(&cluster);
     cluster.nodes[2].data = original;
     cluster.nodes[2].start();
     cluster.wait_ready();
-    cluster.check_equal();
+    cluster.assert_replicas_equal();
 }
 
 #[test]
-fn a_log_from_before_is_refused_by_the_peers() {
-    let mut cluster = with_history();
+fn a_restored_old_log_is_refused_by_the_peers() {
+    let mut cluster = cluster_with_writes();
     let (log, kept) = (cluster.nodes[2].data.join("log"), cluster.root.path().join("kept"));
     cluster.nodes[2].stop();
-    copy(&log, &kept);
+    copy_directory(&log, &kept);
     cluster.nodes[2].start();
     cluster.wait_ready();
     // The peers learn of it every second, and save that every second. They cannot detect a loss of the log's last
     // second.
     let told = SystemTime::now() + 2 * Duration::from_secs(1);
     eventually("both peers remember", || {
-        write_some(&cluster, "more");
+        write_keys(&cluster, "more");
         let saved = |peer: usize| fs::metadata(cluster.nodes[peer].data.join("memory")).ok();
         let saved = [saved(0)?.modified().ok()?, saved(1)?.modified().ok()?];
         saved.iter().all(|saved| told < *saved).then_some(())
     });
     cluster.nodes[2].kill();
     fs::remove_dir_all(&log).expect("a log");
-    copy(&kept, &log);
-    cluster.nodes[2].refuses(&["it has lost acknowledged data", "replace the node"]);
-    still_serves(&cluster);
+    copy_directory(&kept, &log);
+    cluster.nodes[2].assert_start_fails(&["it has lost acknowledged data", "replace the node"]);
+    assert_still_serves(&cluster);
 }
 
 #[test]
-fn a_copy_beside_its_original_is_refused() {
-    let mut cluster = with_history();
-    let mut twin = Process::new(cluster.root.path(), "twin", SMALL);
+fn a_cloned_directory_running_beside_its_original_is_refused() {
+    let mut cluster = cluster_with_writes();
+    let mut twin = NodeProcess::new(cluster.root.path(), "twin", SMALL);
     cluster.nodes[2].stop();
-    copy(&cluster.nodes[2].data, &twin.data);
+    copy_directory(&cluster.nodes[2].data, &twin.data);
     cluster.nodes[2].start();
     cluster.wait_ready();
-    write_some(&cluster, "more");
+    write_keys(&cluster, "more");
     twin.start();
-    twin.ends_saying(&["two directories claim boot", "stop and delete the copy"]);
-    assert!(cluster.nodes[2].answers("/readyz"), "the original goes on");
-    still_serves(&cluster);
-    cluster.check_equal();
+    twin.assert_exits_with_error(&["two directories claim boot", "stop and delete the copy"]);
+    assert!(cluster.nodes[2].responds_ok("/readyz"), "the original goes on");
+    assert_still_serves(&cluster);
+    cluster.assert_replicas_equal();
 }
 
 #[test]
 fn a_second_process_on_a_directory_is_refused() {
-    let mut cluster = with_history();
-    let mut second = Process::new(cluster.root.path(), "second", SMALL);
+    let mut cluster = cluster_with_writes();
+    let mut second = NodeProcess::new(cluster.root.path(), "second", SMALL);
     second.data = cluster.nodes[0].data.clone();
-    second.refuses(&["in use by another process", "stop that process"]);
-    still_serves(&cluster);
+    second.assert_start_fails(&["in use by another process", "stop that process"]);
+    assert_still_serves(&cluster);
     cluster.nodes[0].stop();
     second.data = cluster.root.path().join("second");
 }
 
 #[test]
 fn a_flipped_byte_in_synced_data_is_refused() {
-    let mut cluster = with_history();
+    let mut cluster = cluster_with_writes();
     cluster.nodes[1].kill();
     let kept = cluster.root.path().join("kept");
-    copy(&cluster.nodes[1].data, &kept);
-    let all = batches(&kept);
+    copy_directory(&cluster.nodes[1].data, &kept);
+    let all = read_wal_batches(&kept);
     let synced = all.last().expect("a log").synced;
     let old: Vec<_> = all.iter().filter(|batch| batch.sequence < synced && 0 < batch.len).collect();
     assert!(3 <= old.len(), "{} batches", old.len());
     for batch in [old[0], old[old.len() / 2], old[old.len() - 1]] {
         fs::remove_dir_all(&cluster.nodes[1].data).expect("a directory");
-        copy(&kept, &cluster.nodes[1].data);
+        copy_directory(&kept, &cluster.nodes[1].data);
         let name = batch.path.file_name().expect("a name");
-        let here = crate::segments::Batch {
-            path: cluster.nodes[1].data.join("log").join(name),
-            ..batch.clone()
-        };
-        here.flip(0.5);
-        cluster.nodes[1].refuses(&["damaged", "must not vote", "add it as a new node"]);
+        let here =
+            crate::segments::OnDiskWalBatch { path: cluster.nodes[1].data.join("log").join(name), ..batch.clone() };
+        here.flip_bit(0.5);
+        cluster.nodes[1].assert_start_fails(&["damaged", "must not vote", "add it as a new node"]);
     }
-    still_serves(&cluster);
+    assert_still_serves(&cluster);
 }
 
 #[test]
-fn a_torn_tail_that_was_not_synced_starts() {
-    let mut cluster = with_history();
+fn a_node_starts_despite_an_unsynced_torn_tail() {
+    let mut cluster = cluster_with_writes();
     for bytes in [1, 80, 88, 500] {
-        write_some(&cluster, &format!("torn{bytes}-"));
+        write_keys(&cluster, &format!("torn{bytes}-"));
         // What follows the last entries is a marker or a hint, on which no reply depended.
         let data = cluster.nodes[1].data.clone();
-        cluster.check_equal();
+        cluster.assert_replicas_equal();
         eventually("the last entries are vouched for", || {
-            batches(&data).last().filter(|last| last.len < VALUE_BYTES).map(drop)
+            read_wal_batches(&data).last().filter(|last| last.len < VALUE_BYTES).map(drop)
         });
         cluster.nodes[1].kill();
-        let all = batches(&data);
+        let all = read_wal_batches(&data);
         let last = all.last().expect("a log");
         // A torn write: the beginning of a batch after the last.
-        last.follow_with(&all[all.len() / 2], bytes);
-        last.tear(bytes.min(last.span - 1));
+        last.append_partial_batch(&all[all.len() / 2], bytes);
+        last.zero_from(bytes.min(last.span - 1));
         cluster.nodes[1].start();
         let node = &cluster.nodes[1];
-        eventually("the node is ready", || node.answers("/readyz").then_some(()));
+        eventually("the node is ready", || node.responds_ok("/readyz").then_some(()));
     }
-    cluster.check_equal();
-    still_serves(&cluster);
+    cluster.assert_replicas_equal();
+    assert_still_serves(&cluster);
 }
 
 #[test]
-fn directories_that_cannot_be_used_are_refused() {
+fn unusable_data_directories_are_refused() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let refused = |data: &Path, words: &[&str]| {
-        let mut node = Process::new(root.path(), "node", "");
+        let mut node = NodeProcess::new(root.path(), "node", "");
         node.data = data.to_owned();
-        node.refuses(words);
+        node.assert_start_fails(words);
     };
     let file = root.path().join("file");
     fs::write(&file, b"x").expect("a file");
@@ -248,15 +244,15 @@ fn directories_that_cannot_be_used_are_refused() {
 }
 
 #[test]
-fn a_node_says_when_its_ports_are_taken() {
-    let cluster = Cluster::start(SMALL);
-    let mut second = Process::new(cluster.root.path(), "second", SMALL);
+fn a_node_reports_ports_already_in_use() {
+    let cluster = ProcessCluster::start(SMALL);
+    let mut second = NodeProcess::new(cluster.root.path(), "second", SMALL);
     let (http, peer) = (second.http, second.peer);
     second.http = cluster.nodes[0].http;
-    second.refuses(&["cannot listen for clients", "--http"]);
+    second.assert_start_fails(&["cannot listen for clients", "--http"]);
     (second.http, second.peer) = (http, cluster.nodes[0].peer);
-    second.refuses(&["cannot listen for peers"]);
+    second.assert_start_fails(&["cannot listen for peers"]);
     second.peer = peer;
     second.start();
-    eventually("the node lives", || second.answers("/livez").then_some(()));
+    eventually("the node lives", || second.responds_ok("/livez").then_some(()));
 }

@@ -22,38 +22,37 @@ use std::process::{Child, Command, Output, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::dev::Dev;
+use crate::dev::DevProcess;
 use crate::eventually;
-use crate::harness::{Cluster, SMALL, turn};
-use crate::process::{PROGRAM, free_base};
-use crate::reference::check_table;
+use crate::harness::{ProcessCluster, SMALL, acquire_shared_permit};
+use crate::process::{PROGRAM, free_base_port};
+use crate::reference::assert_doc_table_matches;
 
 /// Commands that the documents show at least. Fewer means that they were not found.
 const COMMANDS_MIN: usize = 30;
 
 /// What is done with a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum DocBlockKind {
     Run,
     Host,
     Admin,
     Read,
-    Program(Language),
+    Program(DocLanguage),
 }
 
-/// A language of programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Language {
+enum DocLanguage {
     Python,
     JavaScript,
     Shell,
 }
 
-impl Language {
+impl DocLanguage {
     const ALL: [Self; 3] = [Self::Python, Self::JavaScript, Self::Shell];
 
     /// Returns the command that runs a program from standard input, and the prefix of expected-output lines.
-    fn runs_with(self) -> ([&'static str; 2], &'static str) {
+    fn interpreter_and_prefix(self) -> ([&'static str; 2], &'static str) {
         match self {
             Self::Python => (["python3", "-"], "# -> "),
             Self::JavaScript => (["node", "--input-type=module"], "// -> "),
@@ -62,12 +61,11 @@ impl Language {
     }
 }
 
-/// A block of commands.
 #[derive(Clone, Debug)]
-struct Block {
+struct DocCodeBlock {
     /// Document and line.
     place: String,
-    kind: Kind,
+    kind: DocBlockKind,
     /// Why it is not run.
     reason: Option<String>,
     /// What it holds, a command each.
@@ -75,7 +73,7 @@ struct Block {
 }
 
 /// Returns all documents, from the root of the repository.
-fn documents() -> Vec<PathBuf> {
+fn document_paths() -> Vec<PathBuf> {
     let mut found = vec!["README.md".into(), "CONTRIBUTING.md".into()];
     for folder in ["docs", "docs/reference"] {
         let listed = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder));
@@ -87,8 +85,7 @@ fn documents() -> Vec<PathBuf> {
     found
 }
 
-/// Returns the blocks of commands of a document.
-fn blocks(document: &Path) -> Vec<Block> {
+fn parse_code_blocks(document: &Path) -> Vec<DocCodeBlock> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(document);
     let text = fs::read_to_string(path).expect("it is there");
     let (mut found, mut above) = (Vec::new(), "");
@@ -102,40 +99,39 @@ fn blocks(document: &Path) -> Vec<Block> {
         let inside: Vec<_> = inside.collect();
         let place = format!("{}:{}", document.display(), at + 1);
         let kind = match words {
-            "sh" => Some(Kind::Run),
-            "sh host" => Some(Kind::Host),
-            "sh admin" => Some(Kind::Admin),
-            "sh no-run" => Some(Kind::Read),
-            "python" => Some(Kind::Program(Language::Python)),
-            "js" => Some(Kind::Program(Language::JavaScript)),
-            "bash" => Some(Kind::Program(Language::Shell)),
+            "sh" => Some(DocBlockKind::Run),
+            "sh host" => Some(DocBlockKind::Host),
+            "sh admin" => Some(DocBlockKind::Admin),
+            "sh no-run" => Some(DocBlockKind::Read),
+            "python" => Some(DocBlockKind::Program(DocLanguage::Python)),
+            "js" => Some(DocBlockKind::Program(DocLanguage::JavaScript)),
+            "bash" => Some(DocBlockKind::Program(DocLanguage::Shell)),
             "" | "json" | "rust" | "text" | "toml" | "yaml" => None,
             other => panic!("{place}: what is a block of {other:?}?"),
         };
         let reason = above.strip_prefix("<!-- no-run: ").and_then(|it| it.strip_suffix(" -->"));
         if let Some(kind) = kind {
             let reason = reason.map(str::to_owned);
-            assert_eq!(kind == Kind::Read, reason.is_some(), "{place}: a reason, or none");
+            assert_eq!(kind == DocBlockKind::Read, reason.is_some(), "{place}: a reason, or none");
             let commands = match kind {
-                Kind::Program(_) | Kind::Host => vec![inside.join("\n")],
-                Kind::Run | Kind::Admin | Kind::Read => commands(&inside),
+                DocBlockKind::Program(_) | DocBlockKind::Host => vec![inside.join("\n")],
+                DocBlockKind::Run | DocBlockKind::Admin | DocBlockKind::Read => join_continued_lines(&inside),
             };
-            found.push(Block { place, kind, reason, commands });
+            found.push(DocCodeBlock { place, kind, reason, commands });
         }
         above = "";
     }
     found
 }
 
-/// Joins continued lines.
-fn commands(lines: &[&str]) -> Vec<String> {
+fn join_continued_lines(lines: &[&str]) -> Vec<String> {
     let text = lines.join("\n").replace("\\\n", " ");
     text.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect()
 }
 
 /// Checks that a command succeeded and printed the expected output.
 #[track_caller]
-fn check(place: &str, command: &str, output: &Output) {
+fn assert_expected_output(place: &str, command: &str, output: &Output) {
     let said = [&output.stdout[..], &output.stderr[..]].concat();
     let said = String::from_utf8_lossy(&said);
     assert!(output.status.success(), "{place}: {command}: {}\n{said}", output.status);
@@ -145,43 +141,42 @@ fn check(place: &str, command: &str, output: &Output) {
 }
 
 /// Makes the program's name resolve to this build.
-fn with_program(command: &str) -> String {
-    format!("steadfast() {{ {PROGRAM} \"$@\"; }}\n{}", named(command))
+fn with_binary_alias(command: &str) -> String {
+    format!("steadfast() {{ {PROGRAM} \"$@\"; }}\n{}", strip_binary_path(command))
 }
 
 /// Returns a command that names the program alone, and not where a build puts it.
-fn named(command: &str) -> String {
+fn strip_binary_path(command: &str) -> String {
     let builds = ["target/dist/", "target/release/", "target/debug/"];
     builds.iter().fold(command.to_owned(), |command, build| command.replace(build, ""))
 }
 
 /// Runs the blocks that are for a cluster of dev, and returns how many commands there were.
-fn run(blocks: &[Block]) -> usize {
-    let mut dev = Dev::start_steady();
-    dev.up();
+fn run_dev_blocks(blocks: &[DocCodeBlock]) -> usize {
+    let mut dev = DevProcess::start_steady();
+    dev.wait_until_up();
     let mut ran = 0;
-    for block in blocks.iter().filter(|block| block.kind == Kind::Run) {
+    for block in blocks.iter().filter(|block| block.kind == DocBlockKind::Run) {
         for command in &block.commands {
-            let output = dev.script(&with_program(command)).output().expect("a shell");
-            check(&block.place, command, &output);
+            let output = dev.script_command(&with_binary_alias(command)).output().expect("a shell");
+            assert_expected_output(&block.place, command, &output);
             ran += 1;
         }
     }
-    dev.signal(Signal::INT);
-    assert!(dev.ends().success());
+    dev.send_signal(Signal::INT);
+    assert!(dev.wait_for_exit().success());
     ran
 }
 
 /// Runs the blocks of a language as one program, and checks what it prints.
-fn run_program(dev: &Dev, language: Language, blocks: &[Block]) {
-    let blocks = blocks.iter().filter(|block| block.kind == Kind::Program(language));
+fn run_program(dev: &DevProcess, language: DocLanguage, blocks: &[DocCodeBlock]) {
+    let blocks = blocks.iter().filter(|block| block.kind == DocBlockKind::Program(language));
     let blocks: Vec<_> = blocks.collect();
     let Some(first) = blocks.first() else { return };
-    let ([program, flag], mark) = language.runs_with();
-    let texts: Vec<_> =
-        blocks.iter().flat_map(|block| &block.commands).map(String::as_str).collect();
+    let ([program, flag], mark) = language.interpreter_and_prefix();
+    let texts: Vec<_> = blocks.iter().flat_map(|block| &block.commands).map(String::as_str).collect();
     let text = texts.join("\n\n");
-    let output = dev.script(&format!("{program} {flag} <<'END'\n{text}\nEND\n")).output();
+    let output = dev.script_command(&format!("{program} {flag} <<'END'\n{text}\nEND\n")).output();
     let output = output.expect("a shell");
     let said = String::from_utf8_lossy(&output.stdout);
     let complained = String::from_utf8_lossy(&output.stderr);
@@ -193,16 +188,16 @@ fn run_program(dev: &Dev, language: Language, blocks: &[Block]) {
 }
 
 #[test]
-fn every_command_of_the_documents_is_run_or_says_why_not() {
+fn every_documented_command_is_run_or_has_a_skip_reason() {
     let mut ran = 0;
-    for document in documents() {
-        let blocks = blocks(&document);
-        if blocks.iter().any(|block| block.kind == Kind::Run) {
-            ran += run(&blocks);
+    for document in document_paths() {
+        let blocks = parse_code_blocks(&document);
+        if blocks.iter().any(|block| block.kind == DocBlockKind::Run) {
+            ran += run_dev_blocks(&blocks);
         }
-        for block in blocks.iter().filter(|block| block.kind == Kind::Read) {
+        for block in blocks.iter().filter(|block| block.kind == DocBlockKind::Read) {
             println!("not run: {}: {}", block.place, block.reason.as_deref().unwrap_or_default());
-            read(block);
+            check_commands_exist(block);
         }
     }
     assert!(COMMANDS_MIN <= ran, "{ran} commands were found");
@@ -210,42 +205,42 @@ fn every_command_of_the_documents_is_run_or_says_why_not() {
 
 #[test]
 #[ignore = "needs python3 and node"]
-fn programs_of_the_documents_work_with_one_node_dead() {
+fn documented_programs_work_with_one_node_dead() {
     let has_programs =
-        |blocks: &Vec<Block>| blocks.iter().any(|block| matches!(block.kind, Kind::Program(_)));
-    let found: Vec<_> = documents().iter().map(|it| blocks(it)).filter(has_programs).collect();
+        |blocks: &Vec<DocCodeBlock>| blocks.iter().any(|block| matches!(block.kind, DocBlockKind::Program(_)));
+    let found: Vec<_> = document_paths().iter().map(|it| parse_code_blocks(it)).filter(has_programs).collect();
     assert!(!found.is_empty(), "no document has programs");
     for blocks in found {
-        let mut dev = Dev::start(&[]);
+        let mut dev = DevProcess::start(&[]);
         // The one that they ask first.
-        let first = Pid::from_raw(dev.up()[0].cast_signed()).expect("no node is process 0");
+        let first = Pid::from_raw(dev.wait_until_up()[0].cast_signed()).expect("no node is process 0");
         kill_process(first, Signal::KILL).expect("it runs");
-        Language::ALL.iter().for_each(|language| run_program(&dev, *language, &blocks));
-        dev.signal(Signal::INT);
-        assert!(dev.ends().success());
+        DocLanguage::ALL.iter().for_each(|language| run_program(&dev, *language, &blocks));
+        dev.send_signal(Signal::INT);
+        assert!(dev.wait_for_exit().success());
     }
 }
 
 /// Checks that a block's commands and flags exist, by running them with a request for help. Nothing else runs, because
 /// the path is empty.
-fn read(block: &Block) {
+fn check_commands_exist(block: &DocCodeBlock) {
     let mut script = format!(
         "cargo() {{ :; }}; install() {{ :; }}; sudo() {{ \"$@\"; }}\n\
          steadfast() {{ {PROGRAM} \"$@\" --help >/dev/null; }}\n"
     );
     // Other programs are not checked.
     let known = ["steadfast ", "cargo ", "install ", "sudo "];
-    let commands = block.commands.iter().map(|command| named(command));
+    let commands = block.commands.iter().map(|command| strip_binary_path(command));
     for command in commands.filter(|it| known.iter().any(|own| it.starts_with(own))) {
         script.push_str(&command);
         script.push('\n');
     }
     let output = Command::new("/bin/sh").args(["-e", "-c", &script]).env("PATH", "").output();
-    check(&block.place, &script, &output.expect("a shell"));
+    assert_expected_output(&block.place, &script, &output.expect("a shell"));
 }
 
 /// The hosts that docs/operate.md names, on this machine: `db1.example` and so on.
-struct Hosts {
+struct ManualExampleHosts {
     base: u16,
     root: tempfile::TempDir,
     /// What each is set up with.
@@ -253,10 +248,10 @@ struct Hosts {
     nodes: Vec<Child>,
 }
 
-impl Hosts {
+impl ManualExampleHosts {
     /// Prepares a script for a host. Its files are below its own folder, and each name of a host with
     /// a port is a loopback address, which the certificates name too.
-    fn script(&self, script: &str, host: usize) -> Command {
+    fn script_command(&self, script: &str, host: usize) -> Command {
         let root = self.root.path().display();
         let mut script = script.replace("$(hostname -f)", &format!("db{host}.example"));
         if let Some((before, names)) = script.split_once("steadfast certs ") {
@@ -267,8 +262,7 @@ impl Hosts {
             script = script.replace(folder, &format!("{root}/db{host}.example{folder}"));
         }
         for (port, digit) in [(":7301", 0), (":7401", 1), (":7501", 2)] {
-            let address =
-                |n: usize| format!("127.0.0.1:{}", usize::from(self.base) + 100 * digit + n);
+            let address = |n: usize| format!("127.0.0.1:{}", usize::from(self.base) + 100 * digit + n);
             script = script.replace(&format!("0.0.0.0{port}"), &address(host));
             for n in 1..=5 {
                 script = script.replace(&format!("db{n}.example{port}"), &address(n));
@@ -286,14 +280,14 @@ impl Hosts {
     }
 
     /// Sets a host up, as the package and the manual do, and starts its node, as the service does.
-    fn set_up(&mut self, host: usize) {
-        let output = self.script(&self.setup, host).output().expect("a shell");
-        check(&format!("host {host}"), &self.setup, &output);
+    fn set_up_host(&mut self, host: usize) {
+        let output = self.script_command(&self.setup, host).output().expect("a shell");
+        assert_expected_output(&format!("host {host}"), &self.setup, &output);
         let unit = include_str!("../../deploy/steadfast.service");
         let start = unit.lines().find_map(|line| line.strip_prefix("ExecStart=/usr/bin/steadfast"));
         let start = format!("exec {PROGRAM}{}", start.expect("it starts the program"));
         let log = fs::File::create(self.root.path().join(format!("db{host}.log")));
-        let mut node = self.script(&start, host);
+        let mut node = self.script_command(&start, host);
         node.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.expect("a file"));
         // Less to fill with zeros at the first start.
         node.env("STEADFAST_SEGMENT_BYTES", "16MiB");
@@ -301,7 +295,7 @@ impl Hosts {
     }
 }
 
-impl Drop for Hosts {
+impl Drop for ManualExampleHosts {
     fn drop(&mut self) {
         for node in &mut self.nodes {
             drop(node.kill());
@@ -312,7 +306,7 @@ impl Drop for Hosts {
 
 #[test]
 fn production_setup_and_membership_pages_work() {
-    let _turn = turn();
+    let _turn = acquire_shared_permit();
     let root = tempfile::tempdir().expect("a temporary directory");
     for host in 1..=5 {
         // The package brings these.
@@ -321,15 +315,15 @@ fn production_setup_and_membership_pages_work() {
             fs::create_dir_all(folder).expect("a new folder");
         }
     }
-    let mut hosts = Hosts { base: free_base(), root, setup: String::new(), nodes: Vec::new() };
+    let mut hosts = ManualExampleHosts { base: free_base_port(), root, setup: String::new(), nodes: Vec::new() };
     let mut exports = String::new();
     let pages = ["docs/operate.md", "docs/monitoring.md", "docs/membership.md"];
-    for block in pages.iter().flat_map(|page| blocks(Path::new(page))) {
-        if block.kind == Kind::Host {
+    for block in pages.iter().flat_map(|page| parse_code_blocks(Path::new(page))) {
+        if block.kind == DocBlockKind::Host {
             hosts.setup = block.commands.concat();
-            (1..=3).for_each(|host| hosts.set_up(host));
+            (1..=3).for_each(|host| hosts.set_up_host(host));
         }
-        for command in block.commands.iter().filter(|_| block.kind == Kind::Admin) {
+        for command in block.commands.iter().filter(|_| block.kind == DocBlockKind::Admin) {
             if command.starts_with("export ") {
                 exports.push_str(&format!("{command}\n"));
                 continue;
@@ -337,14 +331,14 @@ fn production_setup_and_membership_pages_work() {
             // The text says to start a node before adding it.
             let next = hosts.nodes.len() + 1;
             if command.starts_with("steadfast node") && command.contains(&format!("db{next}.")) {
-                hosts.set_up(next);
+                hosts.set_up_host(next);
             }
-            let script = with_program(&format!("{exports}{command}"));
+            let script = with_binary_alias(&format!("{exports}{command}"));
             // The nodes may still be starting, and these commands are idempotent.
             eventually(&format!("{}: {command}", block.place), || {
-                let output = hosts.script(&script, 1).output().expect("a shell");
+                let output = hosts.script_command(&script, 1).output().expect("a shell");
                 if output.status.success() {
-                    check(&block.place, command, &output);
+                    assert_expected_output(&block.place, command, &output);
                     return Some(());
                 }
                 println!("{command}: {output:?}");
@@ -372,7 +366,7 @@ fn metric_rows(exposed: &str) -> impl Iterator<Item = [String; 4]> {
 
 #[test]
 fn the_reference_lists_every_metric() {
-    let cluster = Cluster::found(SMALL);
+    let cluster = ProcessCluster::bootstrap(SMALL);
     cluster.put(0, "k", b"v");
     let json = [("Content-Type", "application/json")];
     let set = cluster.client(0).send("PUT", "/v1/namespaces/n", &json, br#"{"prefix": "k"}"#);
@@ -383,8 +377,8 @@ fn the_reference_lists_every_metric() {
     });
     let (namespaces, node): (Vec<_>, Vec<_>) =
         metric_rows(&exposed).partition(|[name, ..]| name.starts_with("`steadfast_namespace_"));
-    check_table("metrics.md", "Node metrics", node);
-    check_table("metrics.md", "Namespaces", namespaces);
+    assert_doc_table_matches("metrics.md", "Node metrics", node);
+    assert_doc_table_matches("metrics.md", "Namespaces", namespaces);
     // The alerts and the advice use only metrics that exist.
     let monitoring = include_str!("../../docs/monitoring.md");
     let words = monitoring.split(|c: char| c != '_' && !c.is_ascii_alphanumeric());

@@ -6,8 +6,8 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use steadfast_cli::launch::block_until_ready;
 use tempfile::TempDir;
 
-use crate::http::{Answer, Client};
-use crate::process::{PROGRAM, Process};
+use crate::http::{TestHttpClient, TestHttpResponse};
+use crate::process::{NodeProcess, PROGRAM};
 use crate::{PATIENCE, eventually};
 
 /// Small segments, so that the log rotates and snapshots within seconds.
@@ -21,7 +21,7 @@ static TURN: RwLock<()> = RwLock::new(());
 
 /// The right to run a cluster.
 #[derive(Debug)]
-pub(crate) enum Turn {
+pub(crate) enum ClusterRunPermit {
     /// Beside others.
     Shared { _guard: RwLockReadGuard<'static, ()> },
     /// With the machine to itself.
@@ -29,110 +29,108 @@ pub(crate) enum Turn {
 }
 
 /// Waits for the right to run a cluster beside others.
-pub(crate) fn turn() -> Turn {
-    Turn::Shared { _guard: TURN.read().unwrap_or_else(PoisonError::into_inner) }
+pub(crate) fn acquire_shared_permit() -> ClusterRunPermit {
+    ClusterRunPermit::Shared { _guard: TURN.read().unwrap_or_else(PoisonError::into_inner) }
 }
 
 /// Waits until no other cluster runs, and keeps it so.
-pub(crate) fn alone() -> Turn {
-    Turn::Alone { _guard: TURN.write().unwrap_or_else(PoisonError::into_inner) }
+pub(crate) fn acquire_exclusive_permit() -> ClusterRunPermit {
+    ClusterRunPermit::Alone { _guard: TURN.write().unwrap_or_else(PoisonError::into_inner) }
 }
 
 /// A cluster. Its processes and its files are removed when it is dropped.
 #[derive(Debug)]
-pub(crate) struct Cluster {
-    pub(crate) nodes: Vec<Process>,
+pub(crate) struct ProcessCluster {
+    pub(crate) nodes: Vec<NodeProcess>,
     pub(crate) root: TempDir,
-    _turn: Turn,
+    _turn: ClusterRunPermit,
 }
 
-impl Cluster {
+impl ProcessCluster {
     /// Starts three nodes, of no cluster yet.
     pub(crate) fn start(settings: &str) -> Self {
-        Self::start_as(Path::new(PROGRAM), settings)
+        Self::start_with_binary(Path::new(PROGRAM), settings)
     }
 
     /// The same, of another build.
-    pub(crate) fn start_as(program: &Path, settings: &str) -> Self {
-        Self::start_in(turn(), program, settings)
+    pub(crate) fn start_with_binary(program: &Path, settings: &str) -> Self {
+        Self::start_binary_permitted(acquire_shared_permit(), program, settings)
     }
 
     /// Starts the nodes that `make` returns for a new directory.
-    pub(crate) fn start_with(make: impl FnOnce(&Path) -> Vec<Process>) -> Self {
-        Self::start_made(turn(), make)
+    pub(crate) fn start_with_nodes(make: impl FnOnce(&Path) -> Vec<NodeProcess>) -> Self {
+        Self::start_nodes_permitted(acquire_shared_permit(), make)
     }
 
-    fn start_in(turn: Turn, program: &Path, settings: &str) -> Self {
+    fn start_binary_permitted(turn: ClusterRunPermit, program: &Path, settings: &str) -> Self {
         let node = |root: &Path, n| {
-            let mut node = Process::new(root, &format!("n{n}"), settings);
+            let mut node = NodeProcess::new(root, &format!("n{n}"), settings);
             program.clone_into(&mut node.program);
             node
         };
-        Self::start_made(turn, |root| (1..=3).map(|n| node(root, n)).collect())
+        Self::start_nodes_permitted(turn, |root| (1..=3).map(|n| node(root, n)).collect())
     }
 
-    fn start_made(turn: Turn, make: impl FnOnce(&Path) -> Vec<Process>) -> Self {
+    fn start_nodes_permitted(turn: ClusterRunPermit, make: impl FnOnce(&Path) -> Vec<NodeProcess>) -> Self {
         let root = tempfile::tempdir().expect("a temporary directory");
         let mut nodes = make(root.path());
-        nodes.iter_mut().for_each(Process::start);
+        nodes.iter_mut().for_each(NodeProcess::start);
         let cluster = Self { nodes, root, _turn: turn };
         for node in &cluster.nodes {
-            let lives = || node.answers("/livez").then_some(()).ok_or("no answer at /livez");
+            let lives = || node.responds_ok("/livez").then_some(()).ok_or("no answer at /livez");
             block_until_ready(&[&node.server], PATIENCE, lives).expect("the node lives");
         }
         cluster
     }
 
     /// Starts three nodes and bootstraps their cluster, with one shard beside the meta shard: most tests look at one.
-    pub(crate) fn found(settings: &str) -> Self {
-        Self::found_with(settings, 1)
+    pub(crate) fn bootstrap(settings: &str) -> Self {
+        Self::bootstrap_shards(settings, 1)
     }
 
     /// Starts three nodes and bootstraps their cluster, with this many shards beside the meta shard.
-    pub(crate) fn found_with(settings: &str, shards: u32) -> Self {
-        Self::start(settings).founded(shards)
+    pub(crate) fn bootstrap_shards(settings: &str, shards: u32) -> Self {
+        Self::start(settings).into_bootstrapped(shards)
     }
 
     /// The same, and no other cluster runs beside it: for what is timed, or fills the machine.
-    pub(crate) fn found_alone(settings: &str, shards: u32) -> Self {
-        Self::start_in(alone(), Path::new(PROGRAM), settings).founded(shards)
+    pub(crate) fn bootstrap_exclusive(settings: &str, shards: u32) -> Self {
+        Self::start_binary_permitted(acquire_exclusive_permit(), Path::new(PROGRAM), settings).into_bootstrapped(shards)
     }
 
     /// Bootstraps a cluster from fresh nodes, with this many shards beside the meta shard.
-    pub(crate) fn founded(self, shards: u32) -> Self {
+    pub(crate) fn into_bootstrapped(self, shards: u32) -> Self {
         // A machine that stalls may interrupt it. A retry resumes it.
         eventually("the cluster is founded", || {
-            let answer = init_with(&self.nodes[0], &self.peers(), shards);
-            assert!(matches!(answer.status, 200 | 201 | 503 | 504), "{}", answer.text());
-            (answer.status < 300).then_some(())
+            let response = request_init_shards(&self.nodes[0], &self.peer_addresses(), shards);
+            assert!(matches!(response.status, 200 | 201 | 503 | 504), "{}", response.text());
+            (response.status < 300).then_some(())
         });
         self.wait_ready();
         self
     }
 
-    /// Returns the peer addresses, in order.
-    pub(crate) fn peers(&self) -> Vec<String> {
+    pub(crate) fn peer_addresses(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.peer.to_string()).collect()
     }
 
-    /// Asks a node to bootstrap a cluster.
-    pub(crate) fn init(&self, node: usize, peers: &[String]) -> Answer {
-        init(&self.nodes[node], peers)
+    pub(crate) fn request_init(&self, node: usize, peers: &[String]) -> TestHttpResponse {
+        request_init(&self.nodes[node], peers)
     }
 
     /// Waits until all nodes that run are ready.
     #[track_caller]
     pub(crate) fn wait_ready(&self) {
-        for node in self.nodes.iter().filter(|node| node.runs()) {
-            eventually("the node is ready", || node.answers("/readyz").then_some(()));
+        for node in self.nodes.iter().filter(|node| node.is_running()) {
+            eventually("the node is ready", || node.responds_ok("/readyz").then_some(()));
         }
     }
 
     /// Waits until a node leads shard 1, and returns its index.
     #[track_caller]
-    pub(crate) fn leader(&self) -> usize {
+    pub(crate) fn wait_for_leader(&self) -> usize {
         eventually("there is one leader", || {
-            let views: Vec<_> = (0..self.nodes.len()).filter_map(|node| self.view(node)).collect();
+            let views: Vec<_> = (0..self.nodes.len()).filter_map(|node| self.cluster_view(node)).collect();
             let leads = |view: &&serde_json::Value| view["shards"][1]["role"] == "leader";
             let mut leaders = views.iter().filter(leads);
             let leader = leaders.next().filter(|_| leaders.next().is_none())?;
@@ -142,17 +140,17 @@ impl Cluster {
 
     /// Returns the indexes of the nodes that do not lead shard 1.
     pub(crate) fn followers(&self) -> [usize; 2] {
-        let leader = self.leader();
+        let leader = self.wait_for_leader();
         [(leader + 1) % 3, (leader + 2) % 3]
     }
 
     /// Returns what a node that runs knows of the cluster.
-    pub(crate) fn view(&self, node: usize) -> Option<serde_json::Value> {
-        let node = self.nodes.get(node).filter(|node| node.runs())?;
+    pub(crate) fn cluster_view(&self, node: usize) -> Option<serde_json::Value> {
+        let node = self.nodes.get(node).filter(|node| node.is_running())?;
         Some(node.client().send("GET", "/v1/cluster", &[], b"").ok()?.json())
     }
 
-    pub(crate) fn client(&self, node: usize) -> Client {
+    pub(crate) fn client(&self, node: usize) -> TestHttpClient {
         self.nodes[node].client()
     }
 
@@ -160,9 +158,8 @@ impl Cluster {
     #[track_caller]
     pub(crate) fn put(&self, node: usize, key: &str, value: &[u8]) {
         eventually("a write succeeds", || {
-            let answer =
-                self.client(node).send("PUT", &format!("/v1/kv/{key}"), &[], value).ok()?;
-            matches!(answer.status, 200 | 201).then_some(())
+            let response = self.client(node).send("PUT", &format!("/v1/kv/{key}"), &[], value).ok()?;
+            matches!(response.status, 200 | 201).then_some(())
         });
     }
 
@@ -170,30 +167,30 @@ impl Cluster {
     #[track_caller]
     pub(crate) fn get(&self, node: usize, key: &str) -> Option<Vec<u8>> {
         eventually("a read succeeds", || {
-            let answer = self.client(node).send("GET", &format!("/v1/kv/{key}"), &[], b"").ok()?;
-            match answer.status {
-                200 => Some(Some(answer.body)),
+            let response = self.client(node).send("GET", &format!("/v1/kv/{key}"), &[], b"").ok()?;
+            match response.status {
+                200 => Some(Some(response.body)),
                 404 => Some(None),
                 503 => None,
-                status => panic!("{status}: {}", answer.text()),
+                status => panic!("{status}: {}", response.text()),
             }
         })
     }
 
     /// Waits until all replicas of each shard have applied as much, and checks that they are equal.
     #[track_caller]
-    pub(crate) fn check_equal(&self) {
-        let view = (0..self.nodes.len()).find_map(|node| self.view(node)).expect("one runs");
+    pub(crate) fn assert_replicas_equal(&self) {
+        let view = (0..self.nodes.len()).find_map(|node| self.cluster_view(node)).expect("one runs");
         let shards = view["shards"].as_array().map_or(0, Vec::len);
-        (0..shards).for_each(|shard| self.check_shard_equal(shard));
+        (0..shards).for_each(|shard| self.assert_shard_replicas_equal(shard));
     }
 
     #[track_caller]
-    fn check_shard_equal(&self, shard: usize) {
+    fn assert_shard_replicas_equal(&self, shard: usize) {
         let target = format!("/v1/shards/{shard}/hash");
-        let hash = |node: &Process| {
-            let answer = node.client().send("GET", &target, &[], b"").ok()?;
-            (answer.status == 200).then(|| answer.json())
+        let hash = |node: &NodeProcess| {
+            let response = node.client().send("GET", &target, &[], b"").ok()?;
+            (response.status == 200).then(|| response.json())
         };
         eventually("all replicas have applied the same entries, and are equal", || {
             let hashes: Vec<_> = self.nodes.iter().map(hash).collect::<Option<_>>()?;
@@ -207,21 +204,21 @@ impl Cluster {
 }
 
 /// Asks a node to bootstrap a cluster with one shard beside the meta shard.
-pub(crate) fn init(node: &Process, peers: &[String]) -> Answer {
-    init_with(node, peers, 1)
+pub(crate) fn request_init(node: &NodeProcess, peers: &[String]) -> TestHttpResponse {
+    request_init_shards(node, peers, 1)
 }
 
 /// Asks a node to bootstrap a cluster with this many shards beside the meta shard.
-pub(crate) fn init_with(node: &Process, peers: &[String], shards: u32) -> Answer {
-    try_init(node, peers, shards).expect("the node answers")
+pub(crate) fn request_init_shards(node: &NodeProcess, peers: &[String], shards: u32) -> TestHttpResponse {
+    try_request_init(node, peers, shards).expect("the node answers")
 }
 
 /// The same of a node that may be killed meanwhile.
-pub(crate) fn try_init(
-    node: &Process,
+pub(crate) fn try_request_init(
+    node: &NodeProcess,
     peers: &[String],
     shards: u32,
-) -> Result<Answer, crate::http::Failure> {
+) -> Result<TestHttpResponse, crate::http::TestHttpError> {
     let body = serde_json::json!({ "nodes": peers, "shards": shards }).to_string();
     let json = [("Content-Type", "application/json")];
     node.client().send("POST", "/v1/cluster/init", &json, body.as_bytes())

@@ -20,8 +20,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::eventually;
-use crate::harness::Cluster;
-use crate::http::{Answer, Client, Failure};
+use crate::harness::ProcessCluster;
+use crate::http::{TestHttpClient, TestHttpError, TestHttpResponse};
 
 /// Keys that a writer has at a time.
 const KEYS_PER_WRITER: usize = 4;
@@ -30,30 +30,27 @@ const KEYS_READ: usize = 64;
 /// How long a client waits before it retries after a rejection.
 const REFUSED_PAUSE: Duration = Duration::from_millis(5);
 
-/// How much load.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Plan {
+pub(crate) struct LoadPlan {
     pub(crate) writers: usize,
     pub(crate) readers: usize,
     pub(crate) value_bytes: usize,
 }
 
-impl Default for Plan {
+impl Default for LoadPlan {
     fn default() -> Self {
         Self { writers: 8, readers: 4, value_bytes: 100 }
     }
 }
 
-/// Clients at work.
 #[derive(Debug)]
-pub(crate) struct Load {
-    shared: Arc<Shared>,
+pub(crate) struct BackgroundLoad {
+    shared: Arc<LoadSharedState>,
     threads: Vec<JoinHandle<()>>,
 }
 
-/// The result of the load.
 #[derive(Debug)]
-pub(crate) struct Outcome {
+pub(crate) struct LoadOutcome {
     pub(crate) acknowledged: usize,
     pub(crate) reads: u64,
     /// How often each node failed to answer well, and how.
@@ -61,11 +58,11 @@ pub(crate) struct Outcome {
 }
 
 #[derive(Debug)]
-struct Shared {
+struct LoadSharedState {
     nodes: Vec<SocketAddr>,
-    plan: Plan,
+    plan: LoadPlan,
     stop: AtomicBool,
-    keys: Mutex<Vec<Arc<Key>>>,
+    keys: Mutex<Vec<Arc<TrackedKey>>>,
     /// When each acknowledged write began and ended.
     acknowledged: Mutex<Vec<(Instant, Instant)>>,
     reads: AtomicU64,
@@ -75,7 +72,7 @@ struct Shared {
 
 /// A key and what is known of it.
 #[derive(Debug)]
-struct Key {
+struct TrackedKey {
     name: String,
     /// No read that begins now may show less.
     floor: AtomicU64,
@@ -84,26 +81,25 @@ struct Key {
     seen: Mutex<BTreeSet<u64>>,
 }
 
-/// What an answer says of a write.
-enum Fate {
+enum LoadWriteOutcome {
     Applied,
     NotApplied,
     Unknown,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Load {
+impl BackgroundLoad {
     /// Starts clients of all nodes.
-    pub(crate) fn start(cluster: &Cluster, seed: u64, plan: Plan) -> Self {
-        Self::start_at(cluster.nodes.iter().map(|node| node.http).collect(), seed, plan)
+    pub(crate) fn start(cluster: &ProcessCluster, seed: u64, plan: LoadPlan) -> Self {
+        Self::start_at_addresses(cluster.nodes.iter().map(|node| node.http).collect(), seed, plan)
     }
 
     /// Starts clients of these nodes.
-    pub(crate) fn start_at(nodes: Vec<SocketAddr>, seed: u64, plan: Plan) -> Self {
-        let shared = Arc::new(Shared {
+    pub(crate) fn start_at_addresses(nodes: Vec<SocketAddr>, seed: u64, plan: LoadPlan) -> Self {
+        let shared = Arc::new(LoadSharedState {
             nodes,
             plan,
             stop: AtomicBool::new(false),
@@ -118,8 +114,8 @@ impl Load {
             let shared = Arc::clone(&shared);
             let random = StdRng::seed_from_u64(seed.wrapping_add(worker as u64));
             threads.push(std::thread::spawn(move || {
-                let worker_of = Worker::new(shared, random);
-                if worker < plan.writers { worker_of.write(worker) } else { worker_of.read() }
+                let worker_of = BackgroundLoadWorker::new(shared, random);
+                if worker < plan.writers { worker_of.run_writer(worker) } else { worker_of.run_reader() }
             }));
         }
         Self { shared, threads }
@@ -127,22 +123,20 @@ impl Load {
 
     /// Waits until so many more writes are acknowledged.
     #[track_caller]
-    pub(crate) fn wait_for(&self, more: usize) {
-        let before = self.acknowledged();
-        eventually("writes are acknowledged", || {
-            (before + more <= self.acknowledged()).then_some(())
-        });
+    pub(crate) fn wait_for_writes(&self, more: usize) {
+        let before = self.acknowledged_count();
+        eventually("writes are acknowledged", || (before + more <= self.acknowledged_count()).then_some(()));
     }
 
-    pub(crate) fn acknowledged(&self) -> usize {
-        lock(&self.shared.acknowledged).len()
+    pub(crate) fn acknowledged_count(&self) -> usize {
+        lock_ignoring_poison(&self.shared.acknowledged).len()
     }
 
     /// Waits for a write that began after `since` to be acknowledged. Returns how long after.
     #[track_caller]
-    pub(crate) fn first_after(&self, since: Instant) -> Duration {
+    pub(crate) fn time_to_next_write(&self, since: Instant) -> Duration {
         eventually("a write is acknowledged again", || {
-            let acknowledged = lock(&self.shared.acknowledged);
+            let acknowledged = lock_ignoring_poison(&self.shared.acknowledged);
             let later = acknowledged.iter().rev().take_while(|(_, ended)| since < *ended);
             let ended = later.filter(|(began, _)| since < *began).map(|(_, ended)| *ended);
             ended.min().map(|ended| ended - since)
@@ -151,29 +145,28 @@ impl Load {
 
     /// Ends the load and checks the rules.
     #[track_caller]
-    pub(crate) fn finish(mut self, cluster: &Cluster) -> Outcome {
+    pub(crate) fn finish(mut self, cluster: &ProcessCluster) -> LoadOutcome {
         self.shared.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
             thread.join().expect("clients do not panic");
         }
         let shared = &self.shared;
-        let running: Vec<_> =
-            (0..cluster.nodes.len()).filter(|&node| cluster.nodes[node].runs()).collect();
-        for (i, key) in lock(&shared.keys).iter().enumerate() {
+        let running: Vec<_> = (0..cluster.nodes.len()).filter(|&node| cluster.nodes[node].is_running()).collect();
+        for (i, key) in lock_ignoring_poison(&shared.keys).iter().enumerate() {
             let value = cluster.get(running[i % running.len()], &key.name);
-            shared.judge(key, key.floor.load(Ordering::Relaxed), value.as_deref());
+            shared.check_read(key, key.floor.load(Ordering::Relaxed), value.as_deref());
             let shown: Vec<_> =
-                lock(&key.seen).intersection(&lock(&key.refused)).copied().collect();
+                lock_ignoring_poison(&key.seen).intersection(&lock_ignoring_poison(&key.refused)).copied().collect();
             if !shown.is_empty() {
-                shared.broken(format!("{}: {shown:?} was shown, yet never applied", key.name));
+                shared.record_violation(format!("{}: {shown:?} was shown, yet never applied", key.name));
             }
         }
-        let broken = lock(&shared.broken);
+        let broken = lock_ignoring_poison(&shared.broken);
         assert!(broken.is_empty(), "{} promises broken:\n{}", broken.len(), broken.join("\n"));
-        let outcome = Outcome {
-            acknowledged: lock(&shared.acknowledged).len(),
+        let outcome = LoadOutcome {
+            acknowledged: lock_ignoring_poison(&shared.acknowledged).len(),
             reads: shared.reads.load(Ordering::Relaxed),
-            failures: lock(&shared.failures).clone(),
+            failures: lock_ignoring_poison(&shared.failures).clone(),
         };
         println!("{} writes acknowledged, {} reads", outcome.acknowledged, outcome.reads);
         for ((node, how), count) in &outcome.failures {
@@ -183,20 +176,20 @@ impl Load {
     }
 }
 
-impl Drop for Load {
+impl Drop for BackgroundLoad {
     /// Prints the errors that clients saw, if the test failed.
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
         if std::thread::panicking() {
-            println!("failures: {:#?}", lock(&self.shared.failures));
+            println!("failures: {:#?}", lock_ignoring_poison(&self.shared.failures));
         }
     }
 }
 
-impl Shared {
-    fn new_key(&self, writer: usize) -> Arc<Key> {
-        let mut keys = lock(&self.keys);
-        let key = Arc::new(Key {
+impl LoadSharedState {
+    fn new_key(&self, writer: usize) -> Arc<TrackedKey> {
+        let mut keys = lock_ignoring_poison(&self.keys);
+        let key = Arc::new(TrackedKey {
             name: format!("w{writer}-k{}", keys.len()),
             floor: AtomicU64::new(0),
             attempted: AtomicU64::new(0),
@@ -208,30 +201,30 @@ impl Shared {
     }
 
     /// Checks what a read that began at this floor has shown.
-    fn judge(&self, key: &Key, floor: u64, value: Option<&[u8]>) {
-        let Some(shown) = number(&key.name, value) else {
-            return self.broken(format!("{}: a value that nobody wrote: {value:?}", key.name));
+    fn check_read(&self, key: &TrackedKey, floor: u64, value: Option<&[u8]>) {
+        let Some(shown) = parse_write_number(&key.name, value) else {
+            return self.record_violation(format!("{}: a value that nobody wrote: {value:?}", key.name));
         };
         let attempted = key.attempted.load(Ordering::SeqCst);
         if shown < floor || attempted < shown {
             let name = &key.name;
-            self.broken(format!("{name}: {shown} is not between {floor} and {attempted}"));
+            self.record_violation(format!("{name}: {shown} is not between {floor} and {attempted}"));
         }
         key.floor.fetch_max(shown, Ordering::SeqCst);
-        lock(&key.seen).insert(shown);
+        lock_ignoring_poison(&key.seen).insert(shown);
     }
 
-    fn broken(&self, what: String) {
-        lock(&self.broken).push(what);
+    fn record_violation(&self, what: String) {
+        lock_ignoring_poison(&self.broken).push(what);
     }
 
-    fn failed(&self, node: usize, how: String) {
-        *lock(&self.failures).entry((node + 1, how)).or_default() += 1;
+    fn record_failure(&self, node: usize, how: String) {
+        *lock_ignoring_poison(&self.failures).entry((node + 1, how)).or_default() += 1;
     }
 }
 
 /// Returns the number that a value carries: 0 if there is none.
-fn number(key: &str, value: Option<&[u8]>) -> Option<u64> {
+fn parse_write_number(key: &str, value: Option<&[u8]>) -> Option<u64> {
     let Some(value) = value else { return Some(0) };
     let text = str::from_utf8(value).ok()?;
     let mut parts = text.split(' ');
@@ -239,47 +232,47 @@ fn number(key: &str, value: Option<&[u8]>) -> Option<u64> {
     parts.next()?.parse().ok()
 }
 
-struct Worker {
-    shared: Arc<Shared>,
+struct BackgroundLoadWorker {
+    shared: Arc<LoadSharedState>,
     random: StdRng,
-    clients: Vec<Client>,
+    clients: Vec<TestHttpClient>,
 }
 
-impl Worker {
-    fn new(shared: Arc<Shared>, random: StdRng) -> Self {
-        let clients = shared.nodes.iter().copied().map(Client::new).collect();
+impl BackgroundLoadWorker {
+    fn new(shared: Arc<LoadSharedState>, random: StdRng) -> Self {
+        let clients = shared.nodes.iter().copied().map(TestHttpClient::new).collect();
         Self { shared, random, clients }
     }
 
-    fn stopped(&self) -> bool {
+    fn is_stopped(&self) -> bool {
         self.shared.stop.load(Ordering::Relaxed)
     }
 
     /// Sends a request to some node, and counts a failure.
-    fn send(&mut self, method: &str, target: &str, body: &[u8]) -> Result<Answer, Failure> {
+    fn send(&mut self, method: &str, target: &str, body: &[u8]) -> Result<TestHttpResponse, TestHttpError> {
         let node = self.random.random_range(0..self.clients.len());
         let sent = self.clients[node].send(method, target, &[], body);
         match &sent {
-            Ok(answer) if matches!(answer.status, 200 | 201 | 404) => {}
-            Ok(answer) => {
-                let how = format!("{method} {} {}", answer.status, answer.code());
-                self.shared.failed(node, how);
+            Ok(response) if matches!(response.status, 200 | 201 | 404) => {}
+            Ok(response) => {
+                let how = format!("{method} {} {}", response.status, response.problem_code());
+                self.shared.record_failure(node, how);
                 std::thread::sleep(REFUSED_PAUSE);
             }
-            Err(Failure::Refused(error)) => {
-                self.shared.failed(node, format!("not sent: {}", error.kind()));
+            Err(TestHttpError::Refused(error)) => {
+                self.shared.record_failure(node, format!("not sent: {}", error.kind()));
                 std::thread::sleep(REFUSED_PAUSE);
             }
-            Err(Failure::Lost(error)) => {
-                self.shared.failed(node, format!("{method} lost: {}", error.kind()));
+            Err(TestHttpError::Lost(error)) => {
+                self.shared.record_failure(node, format!("{method} lost: {}", error.kind()));
             }
         }
         sent
     }
 
-    fn write(mut self, writer: usize) {
+    fn run_writer(mut self, writer: usize) {
         let mut keys: Vec<_> = (0..KEYS_PER_WRITER).map(|_| self.shared.new_key(writer)).collect();
-        while !self.stopped() {
+        while !self.is_stopped() {
             let chosen = self.random.random_range(0..KEYS_PER_WRITER);
             let key = Arc::clone(&keys[chosen]);
             let number = key.attempted.fetch_add(1, Ordering::SeqCst) + 1;
@@ -287,23 +280,23 @@ impl Worker {
             value.resize(value.len().max(self.shared.plan.value_bytes), b'.');
             let began = Instant::now();
             let sent = self.send("PUT", &format!("/v1/kv/{}?timeout=3s", key.name), &value);
-            match fate(&sent) {
-                Fate::Applied => {
+            match classify_write(&sent) {
+                LoadWriteOutcome::Applied => {
                     key.floor.fetch_max(number, Ordering::SeqCst);
-                    lock(&self.shared.acknowledged).push((began, Instant::now()));
+                    lock_ignoring_poison(&self.shared.acknowledged).push((began, Instant::now()));
                 }
-                Fate::NotApplied => {
-                    lock(&key.refused).insert(number);
+                LoadWriteOutcome::NotApplied => {
+                    lock_ignoring_poison(&key.refused).insert(number);
                 }
-                Fate::Unknown => keys[chosen] = self.shared.new_key(writer),
+                LoadWriteOutcome::Unknown => keys[chosen] = self.shared.new_key(writer),
             }
         }
     }
 
-    fn read(mut self) {
-        while !self.stopped() {
+    fn run_reader(mut self) {
+        while !self.is_stopped() {
             let key = {
-                let keys = lock(&self.shared.keys);
+                let keys = lock_ignoring_poison(&self.shared.keys);
                 let recent = keys.len().min(KEYS_READ);
                 if recent == 0 {
                     continue;
@@ -311,15 +304,15 @@ impl Worker {
                 Arc::clone(&keys[keys.len() - 1 - self.random.random_range(0..recent)])
             };
             let floor = key.floor.load(Ordering::SeqCst);
-            let Ok(answer) = self.send("GET", &format!("/v1/kv/{}", key.name), b"") else {
+            let Ok(response) = self.send("GET", &format!("/v1/kv/{}", key.name), b"") else {
                 continue;
             };
-            match answer.status {
-                200 => self.shared.judge(&key, floor, Some(&answer.body)),
-                404 => self.shared.judge(&key, floor, None),
+            match response.status {
+                200 => self.shared.check_read(&key, floor, Some(&response.body)),
+                404 => self.shared.check_read(&key, floor, None),
                 // No node says 502, but a balancer may.
                 502 | 503 => continue,
-                status => self.shared.broken(format!("a read was answered {status}")),
+                status => self.shared.record_violation(format!("a read was answered {status}")),
             }
             self.shared.reads.fetch_add(1, Ordering::Relaxed);
         }
@@ -327,14 +320,14 @@ impl Worker {
 }
 
 /// Returns what an answer says of a write (design, section 3).
-fn fate(sent: &Result<Answer, Failure>) -> Fate {
+fn classify_write(sent: &Result<TestHttpResponse, TestHttpError>) -> LoadWriteOutcome {
     match sent {
-        Ok(answer) => match answer.status {
-            200..300 => Fate::Applied,
-            400..500 | 503 | 507 => Fate::NotApplied,
-            _ => Fate::Unknown,
+        Ok(response) => match response.status {
+            200..300 => LoadWriteOutcome::Applied,
+            400..500 | 503 | 507 => LoadWriteOutcome::NotApplied,
+            _ => LoadWriteOutcome::Unknown,
         },
-        Err(Failure::Refused(_)) => Fate::NotApplied,
-        Err(Failure::Lost(_)) => Fate::Unknown,
+        Err(TestHttpError::Refused(_)) => LoadWriteOutcome::NotApplied,
+        Err(TestHttpError::Lost(_)) => LoadWriteOutcome::Unknown,
     }
 }

@@ -39,8 +39,10 @@
 
 use std::time::{Duration, Instant};
 
+mod bad_json;
 mod balancers;
 mod bench;
+mod bootstrap;
 mod bulk;
 mod cases;
 mod channels;
@@ -54,9 +56,7 @@ mod dev;
 mod directories;
 mod documents;
 mod events;
-mod founding;
 mod harness;
-mod heavy;
 mod http;
 mod input;
 mod jepsen;
@@ -69,9 +69,9 @@ mod process;
 mod redis;
 #[path = "../../src/reference.rs"]
 mod reference;
-mod refused;
 mod segments;
 mod size;
+mod slow_and_paused;
 mod stops;
 mod tokens;
 mod views;
@@ -85,8 +85,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 /// How often leaders are killed by default.
 const ROUNDS_DEFAULT: usize = 3;
 
-/// Returns how often leaders are killed.
-fn rounds() -> usize {
+fn kill_rounds() -> usize {
     match std::env::var("STEADFAST_TEST_ROUNDS") {
         Ok(text) => text.parse().expect("STEADFAST_TEST_ROUNDS is a number"),
         Err(_) => ROUNDS_DEFAULT,
@@ -96,24 +95,24 @@ fn rounds() -> usize {
 /// Waits until `look` returns something.
 #[track_caller]
 fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    within(PATIENCE, what, &mut look)
+    eventually_within(PATIENCE, what, &mut look)
 }
 
 /// Waits until `look` returns something, for so long.
 #[track_caller]
-fn within<T>(patience: Duration, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+fn eventually_within<T>(timeout: Duration, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let started = Instant::now();
     loop {
         if let Some(found) = look() {
             return found;
         }
-        assert!(started.elapsed() < patience, "not within {patience:?}: {what}");
+        assert!(started.elapsed() < timeout, "not within {timeout:?}: {what}");
         std::thread::sleep(LOOK_INTERVAL);
     }
 }
 
 /// Returns the seed of a test, which it prints.
-fn seed() -> u64 {
+fn test_seed() -> u64 {
     let seed = match std::env::var("STEADFAST_TEST_SEED") {
         Ok(text) => text.parse().expect("STEADFAST_TEST_SEED is a number"),
         Err(_) => rand::random(),

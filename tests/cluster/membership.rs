@@ -9,12 +9,12 @@ use rand::{RngExt, SeedableRng};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, SMALL, STEADY};
-use crate::http::Answer;
-use crate::input::is_problem;
-use crate::load::{Load, Plan};
-use crate::process::{PROGRAM, Process, free};
-use crate::{eventually, seed, within};
+use crate::harness::{ProcessCluster, SMALL, STEADY};
+use crate::http::TestHttpResponse;
+use crate::input::assert_problem;
+use crate::load::{BackgroundLoad, LoadPlan};
+use crate::process::{NodeProcess, PROGRAM, free_address};
+use crate::{eventually, eventually_within, test_seed};
 
 const JSON: (&str, &str) = ("Content-Type", "application/json");
 const KEYS: usize = 50;
@@ -22,13 +22,12 @@ const KEYS: usize = 50;
 const OPERATION_MAX: Duration = Duration::from_secs(120);
 
 /// Runs a command against all nodes, without a terminal.
-fn command(cluster: &Cluster, words: &str) -> Output {
-    spawned(cluster, words).wait_with_output().expect("it ends")
+fn run_cli(cluster: &ProcessCluster, words: &str) -> Output {
+    spawn_cli(cluster, words).wait_with_output().expect("it ends")
 }
 
-fn spawned(cluster: &Cluster, words: &str) -> Child {
-    let endpoints: Vec<_> =
-        cluster.nodes.iter().map(|node| format!("http://{}", node.http)).collect();
+fn spawn_cli(cluster: &ProcessCluster, words: &str) -> Child {
+    let endpoints: Vec<_> = cluster.nodes.iter().map(|node| format!("http://{}", node.http)).collect();
     let mut command = Command::new(PROGRAM);
     command.env_clear().env("STEADFAST_ENDPOINTS", endpoints.join(",")).stdin(Stdio::null());
     command.args(words.split_whitespace()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -36,75 +35,74 @@ fn spawned(cluster: &Cluster, words: &str) -> Child {
 }
 
 #[track_caller]
-fn done(cluster: &Cluster, words: &str) -> String {
-    let output = command(cluster, words);
+fn run_cli_ok(cluster: &ProcessCluster, words: &str) -> String {
+    let output = run_cli(cluster, words);
     assert!(output.status.success(), "{words}: {output:?}");
     String::from_utf8(output.stdout).expect("text")
 }
 
-/// Checks a command's exit code and message.
 #[track_caller]
-fn refused(cluster: &Cluster, words: &str, code: i32, says: &str) {
-    let output = command(cluster, words);
+fn assert_cli_fails(cluster: &ProcessCluster, words: &str, code: i32, says: &str) {
+    let output = run_cli(cluster, words);
     let said = [&output.stdout[..], &output.stderr[..]].concat();
     let said = String::from_utf8_lossy(&said);
     assert_eq!(output.status.code(), Some(code), "{words}: {said}");
     assert!(said.contains(says), "{words}: no {says:?} in {said}");
 }
 
-fn send(cluster: &Cluster, node: usize, method: &str, target: &str, body: &Value) -> Answer {
+fn send_json(cluster: &ProcessCluster, node: usize, method: &str, target: &str, body: &Value) -> TestHttpResponse {
     let body = if body.is_null() { String::new() } else { body.to_string() };
     cluster.client(node).send(method, target, &[JSON], body.as_bytes()).expect("an answer")
 }
 
 #[test]
 fn a_cluster_grows_to_four_nodes_and_shrinks_again_by_commands() {
-    let mut cluster = Cluster::found_with(SMALL, 3);
+    let mut cluster = ProcessCluster::bootstrap_shards(SMALL, 3);
     (0..KEYS).for_each(|n| cluster.put(n % 3, &format!("k{n}"), b"v"));
-    let mut fourth = Process::new(cluster.root.path(), "n4", SMALL);
+    let mut fourth = NodeProcess::new(cluster.root.path(), "n4", SMALL);
     fourth.start();
-    eventually("the new node lives", || fourth.answers("/livez").then_some(()));
+    eventually("the new node lives", || fourth.responds_ok("/livez").then_some(()));
     let peer = fourth.peer;
     cluster.nodes.push(fourth);
 
-    bad_input_is_refused_and_begins_nothing(&cluster);
+    check_bad_input_refused(&cluster);
     let of_three = "steadfast node replace 3 --with PEER_HOST:PORT";
-    refused(&cluster, "node remove 3 --yes", 9, of_three);
-    refused(&cluster, "node remove 3 --dry-run", 9, of_three);
-    refused(&cluster, "node remove 3", 2, "--yes confirms it, --dry-run shows");
-    refused(&cluster, "node remove 9 --yes", 3, "there is no node n9");
-    assert_eq!(done(&cluster, "cluster history"), "this cluster has no operations yet\n");
-    of_two_operators_with_one_plan_one_is_refused(&cluster);
+    assert_cli_fails(&cluster, "node remove 3 --yes", 9, of_three);
+    assert_cli_fails(&cluster, "node remove 3 --dry-run", 9, of_three);
+    assert_cli_fails(&cluster, "node remove 3", 2, "--yes confirms it, --dry-run shows");
+    assert_cli_fails(&cluster, "node remove 9 --yes", 3, "there is no node n9");
+    assert_eq!(run_cli_ok(&cluster, "cluster history"), "this cluster has no operations yet\n");
+    check_stale_plan_refused(&cluster);
 
-    let planned = done(&cluster, &format!("node add {peer} --dry-run"));
+    let planned = run_cli_ok(&cluster, &format!("node add {peer} --dry-run"));
     assert!(planned.contains("n4"), "{planned}");
-    let joined = done(&cluster, &format!("node add {peer} --yes --wait --reason growth"));
+    let joined = run_cli_ok(&cluster, &format!("node add {peer} --yes --wait --reason growth"));
     assert!(joined.starts_with("n4 has joined"), "{joined}");
-    let again = done(&cluster, &format!("node add {peer} --yes --wait"));
+    let again = run_cli_ok(&cluster, &format!("node add {peer} --yes --wait"));
     assert_eq!(again, format!("{peer} is already n4 of this cluster\n"));
-    let view = cluster.view(3).expect("it runs");
+    let view = cluster.cluster_view(3).expect("it runs");
     assert_eq!(view["nodes"].as_array().map(Vec::len), Some(4), "{view}");
     assert!(1 < view["shards"].as_array().map_or(0, Vec::len), "it has its share: {view}");
 
-    keys_are_waited_for_also_where_their_shard_has_no_replica(&cluster);
-    let drained = done(&cluster, "node drain 1 --yes --wait --reason kernel");
+    check_long_poll_any_node(&cluster);
+    let drained = run_cli_ok(&cluster, "node drain 1 --yes --wait --reason kernel");
     assert!(drained.starts_with("n1 is drained"), "{drained}");
-    assert_eq!(done(&cluster, "node drain 1 --yes --wait"), "n1 is already drained\n");
-    done(&cluster, "cluster wait --for healthy");
-    let status = done(&cluster, "cluster status");
+    assert_eq!(run_cli_ok(&cluster, "node drain 1 --yes --wait"), "n1 is already drained\n");
+    run_cli_ok(&cluster, "cluster wait --for healthy");
+    let status = run_cli_ok(&cluster, "cluster status");
     let undrain = "n1 is drained (kernel)  undo:   steadfast node undrain 1\n";
     assert!(status.starts_with("healthy: 4/4 nodes") && status.contains(undrain), "{status}");
     let leads = "steadfast_shard_leads{shard=\"0\"}";
     eventually("it leads nothing", || (cluster.nodes[0].metric(leads) == 0).then_some(()));
-    done(&cluster, "node undrain 1 --yes");
+    run_cli_ok(&cluster, "node undrain 1 --yes");
 
-    who_stops_waiting_can_wait_again(&cluster);
+    check_wait_can_resume(&cluster);
     cluster.nodes[3].wait_exit(Duration::from_secs(20));
     cluster.nodes.truncate(3);
     (0..KEYS).for_each(|n| {
         assert_eq!(cluster.get(n % 3, &format!("k{n}")).as_deref(), Some(&b"v"[..]), "k{n}");
     });
-    let history = done(&cluster, "cluster history -o json");
+    let history = run_cli_ok(&cluster, "cluster history -o json");
     let history: Value = serde_json::from_str(&history).expect("JSON");
     let operations = history["operations"].as_array().expect("a list");
     let kinds: Vec<_> = operations.iter().map(|it| it["kind"].as_str().expect("text")).collect();
@@ -114,7 +112,7 @@ fn a_cluster_grows_to_four_nodes_and_shrinks_again_by_commands() {
 }
 
 /// Waits for keys of all shards at each of four nodes, of which three have replicas of a shard.
-fn keys_are_waited_for_also_where_their_shard_has_no_replica(cluster: &Cluster) {
+fn check_long_poll_any_node(cluster: &ProcessCluster) {
     std::thread::scope(|scope| {
         let waiting: Vec<_> = (0..4 * 9)
             .map(|n| {
@@ -124,51 +122,50 @@ fn keys_are_waited_for_also_where_their_shard_has_no_replica(cluster: &Cluster) 
             .collect();
         eventually("most wait", || {
             let waits = |node: usize| {
-                let metrics = send(cluster, node, "GET", "/metrics", &Value::Null).text();
-                let lines =
-                    metrics.lines().filter(|it| it.starts_with("steadfast_shard_key_waits{"));
+                let metrics = send_json(cluster, node, "GET", "/metrics", &Value::Null).text();
+                let lines = metrics.lines().filter(|it| it.starts_with("steadfast_shard_key_waits{"));
                 let counts = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok());
                 counts.sum::<u64>()
             };
             ((0..4).map(waits).sum::<u64>() == 3 * 9).then_some(())
         });
         (0..9).for_each(|n| cluster.put(n % 4, &format!("late{n}"), b"here"));
-        for answer in waiting {
-            let answer = answer.join().expect("no panic").expect("an answer");
-            assert_eq!((answer.status, &*answer.text()), (200, "here"));
+        for response in waiting {
+            let response = response.join().expect("no panic").expect("an answer");
+            assert_eq!((response.status, &*response.text()), (200, "here"));
         }
     });
 }
 
 #[test]
 fn one_node_is_a_cluster_and_grows_to_three_under_load() {
-    let mut cluster = Cluster::start(STEADY);
-    let peers = cluster.peers();
-    let founded = done(&cluster, &format!("cluster init --shards 3 --node {}", peers[0]));
+    let mut cluster = ProcessCluster::start(STEADY);
+    let peers = cluster.peer_addresses();
+    let founded = run_cli_ok(&cluster, &format!("cluster init --shards 3 --node {}", peers[0]));
     assert!(founded.starts_with("cluster "), "{founded}");
     cluster.put(0, "k", b"v");
     cluster.nodes[0].stop();
-    let said = cluster.nodes[0].said();
+    let said = cluster.nodes[0].log_output();
     let is_warning = |line: &str| line.contains(" WARN ") && !line.contains("unoptimised");
     assert!(!said.lines().any(is_warning), "nobody is there to take over: {said}");
     cluster.nodes[0].start();
-    let ready = || cluster.nodes[0].answers("/readyz").then_some(());
+    let ready = || cluster.nodes[0].responds_ok("/readyz").then_some(());
     eventually("it needs nobody else", ready);
-    done(&cluster, "cluster wait --for healthy");
-    let status = done(&cluster, "cluster status");
+    run_cli_ok(&cluster, "cluster wait --for healthy");
+    let status = run_cli_ok(&cluster, "cluster status");
     assert!(status.starts_with("healthy: 1/1 nodes, 4/4 shards led, can lose no node"), "{status}");
 
-    let load = Load::start_at(vec![cluster.nodes[0].http], seed(), Plan::default());
+    let load = BackgroundLoad::start_at_addresses(vec![cluster.nodes[0].http], test_seed(), LoadPlan::default());
     for peer in &peers[1..] {
-        load.wait_for(100);
-        done(&cluster, &format!("node add {peer} --yes --wait"));
+        load.wait_for_writes(100);
+        run_cli_ok(&cluster, &format!("node add {peer} --yes --wait"));
     }
-    load.wait_for(100);
+    load.wait_for_writes(100);
     let outcome = load.finish(&cluster);
     assert!(outcome.failures.is_empty(), "{outcome:?}");
-    cluster.check_equal();
-    done(&cluster, "cluster wait --for healthy");
-    let status = done(&cluster, "cluster status");
+    cluster.assert_replicas_equal();
+    run_cli_ok(&cluster, "cluster wait --for healthy");
+    let status = run_cli_ok(&cluster, "cluster status");
     let headline = "healthy: 3/3 nodes, 4/4 shards led, can lose 1 more node";
     assert!(status.starts_with(headline), "{status}");
     cluster.nodes[0].kill();
@@ -176,16 +173,16 @@ fn one_node_is_a_cluster_and_grows_to_three_under_load() {
 }
 
 /// Has node 4 leave, with placement paused at first, so that there is time to go and come back.
-fn who_stops_waiting_can_wait_again(cluster: &Cluster) {
-    done(cluster, "placement pause --yes --reason lunch");
-    let mut waiting = spawned(cluster, "node remove 4 --yes --wait");
+fn check_wait_can_resume(cluster: &ProcessCluster) {
+    run_cli_ok(cluster, "placement pause --yes --reason lunch");
+    let mut waiting = spawn_cli(cluster, "node remove 4 --yes --wait");
     let status = eventually("the node is leaving", || {
-        Some(done(cluster, "cluster status")).filter(|it| it.contains("n4 is leaving"))
+        Some(run_cli_ok(cluster, "cluster status")).filter(|it| it.contains("n4 is leaving"))
     });
     assert!(status.contains("placement is paused (lunch)"), "{status}");
     let words = status.split("follow: steadfast ").nth(1).and_then(|it| it.lines().next());
     let follow = words.expect("it says how to follow it").to_owned();
-    eventually("it minds Ctrl-C", || minds_interrupts(&waiting).then_some(()));
+    eventually("it minds Ctrl-C", || catches_sigint(&waiting).then_some(()));
     kill_process(Pid::from_child(&waiting), Signal::INT).expect("it is a child of ours");
     let code = waiting.wait().expect("it ends").code();
     assert_eq!(code, Some(8), "it leaves the removal to itself");
@@ -193,17 +190,17 @@ fn who_stops_waiting_can_wait_again(cluster: &Cluster) {
     waiting.stderr.take().expect("it is piped").read_to_string(&mut said).expect("text");
     assert!(said.contains(&follow), "no {follow:?} in {said}");
 
-    let waiting = [spawned(cluster, &follow), spawned(cluster, "node remove 4 --yes --wait")];
-    done(cluster, "placement resume");
+    let waiting = [spawn_cli(cluster, &follow), spawn_cli(cluster, "node remove 4 --yes --wait")];
+    run_cli_ok(cluster, "placement resume");
     for waiting in waiting {
         let output = waiting.wait_with_output().expect("it ends");
         let said = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success() && said.starts_with("n4 has left"), "{output:?}");
     }
-    assert_eq!(done(cluster, "node remove 4 --yes --wait"), "n4 has already left\n");
+    assert_eq!(run_cli_ok(cluster, "node remove 4 --yes --wait"), "n4 has already left\n");
 }
 
-fn minds_interrupts(process: &Child) -> bool {
+fn catches_sigint(process: &Child) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{}/status", process.id()));
     let status = status.expect("it is not reaped yet");
     let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"));
@@ -212,7 +209,7 @@ fn minds_interrupts(process: &Child) -> bool {
 }
 
 /// Sends invalid requests to each route. The last node belongs to no cluster yet.
-fn bad_input_is_refused_and_begins_nothing(cluster: &Cluster) {
+fn check_bad_input_refused(cluster: &ProcessCluster) {
     let peer = |node: usize| cluster.nodes[node].peer.to_string();
     let none = Value::Null;
     let alias = format!("localhost:{}", cluster.nodes[3].peer.port());
@@ -224,7 +221,7 @@ fn bad_input_is_refused_and_begins_nothing(cluster: &Cluster) {
         ("POST", nodes, json!({"peer": peer(2), "replaces": 3}), 409, "change-conflict"),
         ("POST", nodes, json!({"peer": peer(3), "replaces": 9}), 404, "no-such-node"),
         ("POST", nodes, json!({"peer": alias}), 409, "change-conflict"),
-        ("POST", nodes, json!({"peer": free().to_string()}), 503, "change-unavailable"),
+        ("POST", nodes, json!({"peer": free_address().to_string()}), 503, "change-unavailable"),
         ("DELETE", "/v1/cluster/nodes/9", none.clone(), 404, "no-such-node"),
         ("DELETE", "/v1/cluster/nodes/n3", none.clone(), 404, "no-such-node"),
         ("DELETE", "/v1/cluster/nodes/3", none.clone(), 409, "unsafe-change"),
@@ -238,57 +235,57 @@ fn bad_input_is_refused_and_begins_nothing(cluster: &Cluster) {
         ("GET", "/v1/operations/last", none, 404, "no-such-operation"),
     ] {
         println!("{method} {target} {body}");
-        let answer = send(cluster, 0, method, target, &body);
-        is_problem(&answer, status, code);
+        let response = send_json(cluster, 0, method, target, &body);
+        assert_problem(&response, status, code);
         if code == "unsafe-change" {
-            let plan = &answer.json()["plan"];
+            let plan = &response.json()["plan"];
             assert_eq!(plan["blocked"].as_array().map(Vec::len), Some(4), "every shard: {plan}");
         }
     }
-    let alone = send(cluster, 3, "POST", "/v1/placement/pause", &Value::Null);
-    is_problem(&alone, 503, "no-cluster");
+    let alone = send_json(cluster, 3, "POST", "/v1/placement/pause", &Value::Null);
+    assert_problem(&alone, 503, "no-cluster");
     // A request that already holds is no error, and begins no operation.
     for (target, body) in [
         (nodes, json!({"peer": peer(1)})),
         ("/v1/cluster/nodes/1/undrain", Value::Null),
         ("/v1/placement/resume", Value::Null),
     ] {
-        let answer = send(cluster, 0, "POST", target, &body);
-        assert_eq!(answer.status, 200, "{}", answer.text());
-        assert!(answer.json()["already"]["why"].is_string(), "{}", answer.text());
+        let response = send_json(cluster, 0, "POST", target, &body);
+        assert_eq!(response.status, 200, "{}", response.text());
+        assert!(response.json()["already"]["why"].is_string(), "{}", response.text());
     }
 }
 
-fn of_two_operators_with_one_plan_one_is_refused(cluster: &Cluster) {
+fn check_stale_plan_refused(cluster: &ProcessCluster) {
     eventually("nothing else changes the map meanwhile", || {
-        let plan = send(cluster, 0, "POST", "/v1/placement/pause?dry_run=true", &Value::Null);
+        let plan = send_json(cluster, 0, "POST", "/v1/placement/pause?dry_run=true", &Value::Null);
         assert_eq!(plan.status, 200, "{}", plan.text());
         let target = format!("/v1/placement/pause?plan={}", plan.json()["version"]);
-        let ask = |node| send(cluster, node, "POST", &target, &Value::Null);
-        let mut answers = std::thread::scope(|scope| {
+        let ask = |node| send_json(cluster, node, "POST", &target, &Value::Null);
+        let mut responses = std::thread::scope(|scope| {
             let others = scope.spawn(|| ask(1));
             [ask(0), others.join().expect("it ends")]
         });
-        answers.sort_by_key(|answer| answer.status);
-        is_problem(&answers[1], 412, "plan-outdated");
-        if answers[0].status == 412 {
+        responses.sort_by_key(|response| response.status);
+        assert_problem(&responses[1], 412, "plan-outdated");
+        if responses[0].status == 412 {
             return None;
         }
-        assert_eq!(answers[0].status, 202, "{}", answers[0].text());
-        let location = answers[0].header("location").expect("it says where").to_owned();
+        assert_eq!(responses[0].status, 202, "{}", responses[0].text());
+        let location = responses[0].header("location").expect("it says where").to_owned();
         let operation = eventually("the other node hears of it", || {
-            Some(send(cluster, 2, "GET", &location, &Value::Null)).filter(|it| it.status == 200)
+            Some(send_json(cluster, 2, "GET", &location, &Value::Null)).filter(|it| it.status == 200)
         });
         assert_eq!(operation.json()["kind"], "pause");
-        is_problem(&ask(0), 412, "plan-outdated");
+        assert_problem(&ask(0), 412, "plan-outdated");
         Some(())
     });
-    done(cluster, "placement resume");
+    run_cli_ok(cluster, "placement resume");
 }
 
 /// The node that is killed during a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Victim {
+enum KillTarget {
     /// The node that decides what moves next.
     MetaLeader,
     /// A node that gives replicas away.
@@ -298,48 +295,48 @@ enum Victim {
 }
 
 /// A cluster of three or four nodes, with a spare machine if there are three.
-struct Changing {
-    cluster: Cluster,
+struct ResizingCluster {
+    cluster: ProcessCluster,
     random: StdRng,
 }
 
-impl Changing {
+impl ResizingCluster {
     /// Returns the id of the node on a machine, if it has one.
-    fn id(&self, at: usize) -> Option<u64> {
-        self.cluster.view(at)?["node"].as_u64()
+    fn node_id_at(&self, at: usize) -> Option<u64> {
+        self.cluster.cluster_view(at)?["node"].as_u64()
     }
 
-    fn members(&self) -> Vec<usize> {
-        (0..self.cluster.nodes.len()).filter(|at| self.id(*at).is_some()).collect()
+    fn member_machines(&self) -> Vec<usize> {
+        (0..self.cluster.nodes.len()).filter(|at| self.node_id_at(*at).is_some()).collect()
     }
 
-    fn spare(&self) -> Option<usize> {
-        let lives = |at: &usize| self.cluster.nodes[*at].answers("/livez");
-        (0..self.cluster.nodes.len()).find(|at| lives(at) && self.id(*at).is_none())
+    fn spare_machine(&self) -> Option<usize> {
+        let lives = |at: &usize| self.cluster.nodes[*at].responds_ok("/livez");
+        (0..self.cluster.nodes.len()).find(|at| lives(at) && self.node_id_at(*at).is_none())
     }
 
     fn meta_leader(&self) -> usize {
         eventually("the meta shard is led", || {
             let leads = "steadfast_shard_leads{shard=\"0\"}";
-            let mut members = self.members().into_iter();
+            let mut members = self.member_machines().into_iter();
             members.find(|at| self.cluster.nodes[*at].metric(leads) == 1)
         })
     }
 
     /// Retries a change until it begins: the node that was killed last may still count as missing.
-    fn begin(&self, method: &str, target: &str, body: &Value) -> u64 {
+    fn begin_change(&self, method: &str, target: &str, body: &Value) -> u64 {
         eventually("the change begins", || {
-            let asked = self.members().into_iter().next()?;
-            let answer = send(&self.cluster, asked, method, target, body);
-            let begun: Value = serde_json::from_str(&answer.text()).ok()?;
-            (answer.status == 202).then(|| begun["id"].as_u64().expect("an operation"))
+            let asked = self.member_machines().into_iter().next()?;
+            let response = send_json(&self.cluster, asked, method, target, body);
+            let begun: Value = serde_json::from_str(&response.text()).ok()?;
+            (response.status == 202).then(|| begun["id"].as_u64().expect("an operation"))
         })
     }
 
     /// Waits for the end of an operation. Returns whether it was done, and not undone.
-    fn ended(&self, operation: u64) -> bool {
-        let state = within(OPERATION_MAX, "the change ends", || {
-            let asked = self.members().into_iter().next()?;
+    fn wait_for_operation(&self, operation: u64) -> bool {
+        let state = eventually_within(OPERATION_MAX, "the change ends", || {
+            let asked = self.member_machines().into_iter().next()?;
             let target = format!("/v1/operations/{operation}");
             let told = self.cluster.client(asked).send("GET", &target, &[], b"").ok()?.text();
             let told: Value = serde_json::from_str(&told).ok()?;
@@ -349,30 +346,29 @@ impl Changing {
         state == "done"
     }
 
-    /// Recycles a machine whose node has left.
-    fn renew(&mut self, at: usize) {
+    fn recycle_machine(&mut self, at: usize) {
         let node = &mut self.cluster.nodes[at];
-        if node.runs() {
-            ends_as_removed(node);
+        if node.is_running() {
+            assert_exits_as_removed(node);
         }
         // As a service manager or an operator may.
         node.start();
-        ends_as_removed(node);
+        assert_exits_as_removed(node);
         std::fs::remove_dir_all(&node.data).expect("it has a directory");
         node.start();
-        eventually("the new node lives", || node.answers("/livez").then_some(()));
+        eventually("the new node lives", || node.responds_ok("/livez").then_some(()));
     }
 
     /// Changes the members, with a kill in the middle of it, and restores the cluster afterwards.
-    fn change(&mut self, number: usize, victim: Victim) {
-        let members = self.members();
+    fn change_with_kill(&mut self, number: usize, victim: KillTarget) {
+        let members = self.member_machines();
         let leaves = members[self.random.random_range(0..members.len())];
-        let leaver = self.id(leaves).expect("it is a member");
-        let (what, operation, target, is_dead) = match self.spare() {
+        let leaver = self.node_id_at(leaves).expect("it is a member");
+        let (what, operation, target, is_dead) = match self.spare_machine() {
             None => {
                 let target = format!("/v1/cluster/nodes/{leaver}");
                 let other = members[(leaves + 1) % members.len()];
-                ("remove", self.begin("DELETE", &target, &Value::Null), other, false)
+                ("remove", self.begin_change("DELETE", &target, &Value::Null), other, false)
             }
             Some(new) => {
                 let peer = self.cluster.nodes[new].peer.to_string();
@@ -384,67 +380,64 @@ impl Changing {
                     0 => ("add", json!({ "peer": peer })),
                     _ => ("replace", json!({ "peer": peer, "replaces": leaver })),
                 };
-                (what, self.begin("POST", "/v1/cluster/nodes", &body), new, is_dead)
+                (what, self.begin_change("POST", "/v1/cluster/nodes", &body), new, is_dead)
             }
         };
         std::thread::sleep(Duration::from_millis(self.random.random_range(0..900)));
         let killed = match victim {
-            Victim::MetaLeader => self.meta_leader(),
-            Victim::Source => leaves,
-            Victim::Target => target,
+            KillTarget::MetaLeader => self.meta_leader(),
+            KillTarget::Source => leaves,
+            KillTarget::Target => target,
         };
         self.cluster.nodes[killed].kill();
         if !(is_dead && killed == leaves) {
             self.cluster.nodes[killed].start();
         }
-        let done = self.ended(operation);
-        println!(
-            "{number}: {what} n{leaver}, {victim:?} killed: {}",
-            if done { "done" } else { "undone" }
-        );
+        let done = self.wait_for_operation(operation);
+        println!("{number}: {what} n{leaver}, {victim:?} killed: {}", if done { "done" } else { "undone" });
         match (what, done) {
             ("add", true) => {}
-            ("add", false) => self.renew(target),
-            (_, true) => self.renew(leaves),
+            ("add", false) => self.recycle_machine(target),
+            (_, true) => self.recycle_machine(leaves),
             (_, false) => {
-                self.renew(target);
+                self.recycle_machine(target);
                 if is_dead {
                     self.cluster.nodes[leaves].start();
                 }
             }
         }
-        for at in self.members() {
+        for at in self.member_machines() {
             let node = &self.cluster.nodes[at];
-            eventually("the member is ready", || node.answers("/readyz").then_some(()));
+            eventually("the member is ready", || node.responds_ok("/readyz").then_some(()));
         }
     }
 }
 
 /// With `STEADFAST_TEST_ROUNDS=90` each kind of change is hit ten times at each of the three.
 #[test]
-fn a_change_comes_to_its_end_whoever_is_killed_in_its_middle() {
-    let seed = seed();
-    let mut cluster = Cluster::found_with(SMALL, 3);
-    let mut fourth = Process::new(cluster.root.path(), "n4", SMALL);
+fn a_membership_change_ends_whichever_node_is_killed_during_it() {
+    let seed = test_seed();
+    let mut cluster = ProcessCluster::bootstrap_shards(SMALL, 3);
+    let mut fourth = NodeProcess::new(cluster.root.path(), "n4", SMALL);
     fourth.start();
-    eventually("the new node lives", || fourth.answers("/livez").then_some(()));
+    eventually("the new node lives", || fourth.responds_ok("/livez").then_some(()));
     cluster.nodes.push(fourth);
-    let load = Load::start(&cluster, seed, Plan::default());
-    let mut changing = Changing { cluster, random: StdRng::seed_from_u64(seed) };
-    let victims = [Victim::MetaLeader, Victim::Source, Victim::Target];
-    for number in 0..4 * crate::rounds() / 3 {
-        changing.change(number, victims[number % victims.len()]);
+    let load = BackgroundLoad::start(&cluster, seed, LoadPlan::default());
+    let mut changing = ResizingCluster { cluster, random: StdRng::seed_from_u64(seed) };
+    let victims = [KillTarget::MetaLeader, KillTarget::Source, KillTarget::Target];
+    for number in 0..4 * crate::kill_rounds() / 3 {
+        changing.change_with_kill(number, victims[number % victims.len()]);
     }
-    let Changing { mut cluster, .. } = changing;
+    let ResizingCluster { mut cluster, .. } = changing;
     // The rules are checked on members: a node without a cluster has no keys.
-    cluster.nodes.retain(|node| node.answers("/readyz"));
+    cluster.nodes.retain(|node| node.responds_ok("/readyz"));
     load.finish(&cluster);
 }
 
 /// Checks that a node ends because it was removed, and without an error.
 #[track_caller]
-fn ends_as_removed(node: &mut Process) {
-    let (ended, said) = (node.wait_exit(OPERATION_MAX), node.said());
+fn assert_exits_as_removed(node: &mut NodeProcess) {
+    let (ended, said) = (node.wait_exit(OPERATION_MAX), node.log_output());
     assert!(ended.success() && said.contains("was removed from the cluster"), "{ended}: {said}");
     assert!(!said.contains("must stop"), "{said}");
 }

@@ -5,18 +5,16 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::harness::Cluster;
-use crate::load::{Load, Plan};
-use crate::process::Process;
-use crate::{LOOK_INTERVAL, PATIENCE, ROUNDS_DEFAULT, eventually, rounds, seed};
+use crate::harness::ProcessCluster;
+use crate::load::{BackgroundLoad, LoadPlan};
+use crate::process::NodeProcess;
+use crate::{LOOK_INTERVAL, PATIENCE, ROUNDS_DEFAULT, eventually, kill_rounds, test_seed};
 
 /// The settings of the quick form: bounds that are met within seconds.
-const TIGHT: &str =
-    "segment_bytes = \"16MiB\"\nsegments_max = 3\nlog_memory_bytes_max = \"64MiB\"\n";
+const TIGHT: &str = "segment_bytes = \"16MiB\"\nsegments_max = 3\nlog_memory_bytes_max = \"64MiB\"\n";
 const VALUE_BYTES: usize = (1 << 20) - 100;
 
-/// The parameters of the load.
-struct Pressure {
+struct PressureParams {
     settings: &'static str,
     clients: usize,
     /// How long at least.
@@ -27,9 +25,9 @@ struct Pressure {
 }
 
 /// Returns the quick form, or that of the issue: 64 clients for 2 minutes, with the defaults.
-fn pressure() -> Pressure {
-    if rounds() <= ROUNDS_DEFAULT {
-        return Pressure {
+fn pressure_params() -> PressureParams {
+    if kill_rounds() <= ROUNDS_DEFAULT {
+        return PressureParams {
             settings: TIGHT,
             clients: 8,
             time: Duration::from_secs(1),
@@ -38,7 +36,7 @@ fn pressure() -> Pressure {
             log_memory_bytes_max: 64 << 20,
         };
     }
-    Pressure {
+    PressureParams {
         settings: "",
         clients: 64,
         time: Duration::from_secs(120),
@@ -48,7 +46,7 @@ fn pressure() -> Pressure {
     }
 }
 
-impl Pressure {
+impl PressureParams {
     /// Files of the log, at most: entries are refused at twice `segments_max`; a reserve, two
     /// free ones and one being made come on top.
     fn disk_bytes_max(&self) -> u64 {
@@ -56,7 +54,7 @@ impl Pressure {
     }
 
     /// Writes twice what the log keeps, so that what the follower lacks is purged.
-    fn run(&self, leader: &Process, acknowledged: impl Fn() -> usize) {
+    fn write_past_log_retention(&self, leader: &NodeProcess, acknowledged: impl Fn() -> usize) {
         let began = Instant::now();
         let written = || leader.metric("steadfast_log_written_bytes_total");
         let enough = written() + 2 * self.segments_max * self.segment_bytes;
@@ -64,7 +62,7 @@ impl Pressure {
         let mut last = (Instant::now(), acknowledged());
         while began.elapsed() < self.time || written() < enough {
             log_memory = log_memory.max(leader.metric("steadfast_log_memory_bytes"));
-            disk = disk.max(bytes_in(&leader.data.join("log")));
+            disk = disk.max(directory_bytes(&leader.data.join("log")));
             memory = memory.max(leader.memory_bytes("VmRSS"));
             if last.1 < acknowledged() {
                 last = (Instant::now(), acknowledged());
@@ -92,75 +90,75 @@ impl Pressure {
         );
     }
 
-    fn plan(&self) -> Plan {
-        Plan { writers: self.clients, readers: 1, value_bytes: VALUE_BYTES }
+    fn load_plan(&self) -> LoadPlan {
+        LoadPlan { writers: self.clients, readers: 1, value_bytes: VALUE_BYTES }
     }
 }
 
-/// Returns the bytes of the files in a directory.
-fn bytes_in(directory: &Path) -> u64 {
+fn directory_bytes(directory: &Path) -> u64 {
     let files = fs::read_dir(directory).expect("a log").filter_map(Result::ok);
     files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
 }
 
 #[test]
-fn a_follower_that_stood_still_returns_by_snapshot() {
-    let pressure = pressure();
-    let cluster = Cluster::found_alone(pressure.settings, 1);
+fn a_frozen_follower_catches_up_by_snapshot() {
+    let pressure = pressure_params();
+    let cluster = ProcessCluster::bootstrap_exclusive(pressure.settings, 1);
     let [follower, _] = cluster.followers();
-    let leader = cluster.leader();
+    let leader = cluster.wait_for_leader();
     cluster.nodes[follower].freeze();
-    let load = Load::start_at(others(&cluster, follower), seed(), pressure.plan());
-    pressure.run(&cluster.nodes[leader], || load.acknowledged());
+    let load =
+        BackgroundLoad::start_at_addresses(other_http_addresses(&cluster, follower), test_seed(), pressure.load_plan());
+    pressure.write_past_log_retention(&cluster.nodes[leader], || load.acknowledged_count());
     cluster.nodes[follower].thaw();
-    returns(&cluster, follower, load);
-    cluster.check_equal();
+    wait_for_snapshot_catch_up(&cluster, follower, load);
+    cluster.assert_replicas_equal();
 }
 
 #[test]
-fn a_follower_that_was_killed_returns_by_snapshot() {
-    let pressure = pressure();
-    let mut cluster = Cluster::found_alone(pressure.settings, 1);
+fn a_killed_follower_catches_up_by_snapshot() {
+    let pressure = pressure_params();
+    let mut cluster = ProcessCluster::bootstrap_exclusive(pressure.settings, 1);
     let [follower, _] = cluster.followers();
-    let leader = cluster.leader();
+    let leader = cluster.wait_for_leader();
     cluster.nodes[follower].kill();
-    let load = Load::start_at(others(&cluster, follower), seed(), pressure.plan());
-    pressure.run(&cluster.nodes[leader], || load.acknowledged());
+    let load =
+        BackgroundLoad::start_at_addresses(other_http_addresses(&cluster, follower), test_seed(), pressure.load_plan());
+    pressure.write_past_log_retention(&cluster.nodes[leader], || load.acknowledged_count());
     cluster.nodes[follower].start();
-    returns(&cluster, follower, load);
-    cluster.check_equal();
+    wait_for_snapshot_catch_up(&cluster, follower, load);
+    cluster.assert_replicas_equal();
 }
 
-/// Returns where the other nodes serve clients.
-fn others(cluster: &Cluster, node: usize) -> Vec<SocketAddr> {
+fn other_http_addresses(cluster: &ProcessCluster, node: usize) -> Vec<SocketAddr> {
     (0..3).filter(|other| *other != node).map(|other| cluster.nodes[other].http).collect()
 }
 
 /// Waits until a follower is sent a snapshot under load, and then until it has caught up.
 #[track_caller]
-fn returns(cluster: &Cluster, follower: usize, load: Load) {
+fn wait_for_snapshot_catch_up(cluster: &ProcessCluster, follower: usize, load: BackgroundLoad) {
     let began = Instant::now();
     let node = &cluster.nodes[follower];
-    eventually("a snapshot is sent", || node.said().contains("receiving a snapshot").then_some(()));
+    eventually("a snapshot is sent", || node.log_output().contains("receiving a snapshot").then_some(()));
     let state_bytes = || node.metric("steadfast_shard_state_bytes{shard=\"1\"}");
     eventually("it has data", || (0 < state_bytes()).then_some(()));
     // While this load lasts, the short log is purged faster than a snapshot is installed.
     load.finish(cluster);
-    eventually("the node is ready", || node.answers("/readyz").then_some(()));
+    eventually("the node is ready", || node.responds_ok("/readyz").then_some(()));
     println!("returned within {:?}", began.elapsed());
 }
 
 #[test]
-fn writes_share_their_syncs() {
-    let cluster = Cluster::found_alone("", 1);
-    let leader = cluster.leader();
-    let plan = Plan { writers: 64, readers: 0, value_bytes: 100 };
-    let load = Load::start_at(vec![cluster.nodes[leader].http], seed(), plan);
-    load.wait_for(200);
+fn concurrent_writes_share_fsyncs() {
+    let cluster = ProcessCluster::bootstrap_exclusive("", 1);
+    let leader = cluster.wait_for_leader();
+    let plan = LoadPlan { writers: 64, readers: 0, value_bytes: 100 };
+    let load = BackgroundLoad::start_at_addresses(vec![cluster.nodes[leader].http], test_seed(), plan);
+    load.wait_for_writes(200);
     let syncs = || cluster.nodes[leader].metric("steadfast_log_syncs_total");
-    let (syncs_before, writes_before) = (syncs(), load.acknowledged());
-    load.wait_for(10 * rounds() * plan.writers);
-    let (syncs, writes) = (syncs() - syncs_before, load.acknowledged() - writes_before);
+    let (syncs_before, writes_before) = (syncs(), load.acknowledged_count());
+    load.wait_for_writes(10 * kill_rounds() * plan.writers);
+    let (syncs, writes) = (syncs() - syncs_before, load.acknowledged_count() - writes_before);
     load.finish(&cluster);
     println!("{syncs} syncs for {writes} acknowledged writes of 64 clients");
     assert!(5 * syncs < writes as u64, "{syncs} syncs for {writes} writes");

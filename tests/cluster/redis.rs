@@ -16,18 +16,18 @@ use redis_protocol::resp2::decode::decode;
 use redis_protocol::resp2::types::OwnedFrame;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::dev::Dev;
+use super::dev::DevProcess;
 use super::eventually;
-use super::harness::Cluster;
-use super::process::{PROGRAM, free};
+use super::harness::ProcessCluster;
+use super::process::{PROGRAM, free_address};
 
-/// A connection. Answers are texts: `OK`, `1`, `[a, nil]`, `error ...`.
-pub(crate) struct Redis {
+/// A connection. Replies are texts: `OK`, `1`, `[a, nil]`, `error ...`.
+pub(crate) struct RedisTextClient {
     stream: TcpStream,
     received: Vec<u8>,
 }
 
-impl Redis {
+impl RedisTextClient {
     pub(crate) fn connect(port: u16) -> Self {
         let stream = TcpStream::connect(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
         let stream = stream.expect("it listens");
@@ -39,16 +39,16 @@ impl Redis {
         self.stream.write_all(commands.as_ref()).expect("it reads");
     }
 
-    pub(crate) fn ask(&mut self, command: &str) -> String {
+    pub(crate) fn run_command(&mut self, command: &str) -> String {
         self.send(&format!("{command}\r\n"));
-        self.answer()
+        self.read_reply()
     }
 
-    pub(crate) fn answer(&mut self) -> String {
-        text_of(self.frame())
+    pub(crate) fn read_reply(&mut self) -> String {
+        frame_to_text(self.read_frame())
     }
 
-    pub(crate) fn frame(&mut self) -> OwnedFrame {
+    pub(crate) fn read_frame(&mut self) -> OwnedFrame {
         loop {
             if let Some((frame, length)) = decode(&self.received).expect("a reply") {
                 self.received.drain(..length);
@@ -62,89 +62,87 @@ impl Redis {
     }
 }
 
-fn text_of(frame: OwnedFrame) -> String {
+fn frame_to_text(frame: OwnedFrame) -> String {
     match frame {
-        OwnedFrame::SimpleString(bytes) | OwnedFrame::BulkString(bytes) => {
-            String::from_utf8_lossy(&bytes).into_owned()
-        }
+        OwnedFrame::SimpleString(bytes) | OwnedFrame::BulkString(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
         OwnedFrame::Error(text) => format!("error {text}"),
         OwnedFrame::Integer(number) => number.to_string(),
         OwnedFrame::Array(items) => {
-            format!("[{}]", items.into_iter().map(text_of).collect::<Vec<_>>().join(", "))
+            format!("[{}]", items.into_iter().map(frame_to_text).collect::<Vec<_>>().join(", "))
         }
         OwnedFrame::Null => "nil".to_owned(),
     }
 }
 
 /// Restarts the nodes with a Redis port each, and returns these.
-pub(crate) fn open_redis_ports(cluster: &mut Cluster) -> [u16; 3] {
-    let ports = [(); 3].map(|()| free().port());
+pub(crate) fn open_redis_ports(cluster: &mut ProcessCluster) -> [u16; 3] {
+    let ports = [(); 3].map(|()| free_address().port());
     for (node, port) in cluster.nodes.iter_mut().zip(ports) {
         node.kill();
-        node.start_with(&["--redis", &format!("127.0.0.1:{port}")]);
+        node.start_with_flags(&["--redis", &format!("127.0.0.1:{port}")]);
     }
     cluster.wait_ready();
     ports
 }
 
 #[test]
-fn readonly_is_fresh_under_watch_and_after_a_write() {
-    let mut cluster = Cluster::found("");
+fn readonly_reads_are_fresh_under_watch_and_after_a_write() {
+    let mut cluster = ProcessCluster::bootstrap("");
     let ports = open_redis_ports(&mut cluster);
-    let mut client = Redis::connect(ports[cluster.followers()[0]]);
-    assert_eq!(client.ask("READONLY"), "OK");
+    let mut client = RedisTextClient::connect(ports[cluster.followers()[0]]);
+    assert_eq!(client.run_command("READONLY"), "OK");
     let mut committed = 0;
     for _ in 0..50 {
-        assert_eq!(client.ask("WATCH count"), "OK");
-        let seen = client.ask("GET count").parse().unwrap_or(0);
+        assert_eq!(client.run_command("WATCH count"), "OK");
+        let seen = client.run_command("GET count").parse().unwrap_or(0);
         client.send(&format!("MULTI\r\nSET count {}\r\nEXEC\r\n", seen + 1));
-        let [.., executed] = [(); 3].map(|()| client.answer());
+        let [.., executed] = [(); 3].map(|()| client.read_reply());
         committed += i32::from(executed == "[OK]");
     }
     for _ in 0..50 {
         committed += 1;
         client.send("INCR count\r\nGET count\r\n");
-        assert_eq!([client.answer(), client.answer()], [committed; 2].map(|it| it.to_string()));
+        assert_eq!([client.read_reply(), client.read_reply()], [committed; 2].map(|it| it.to_string()));
     }
 }
 
 #[test]
 fn open_and_unread_transactions_stay_within_memory_limit() {
-    let mut cluster = Cluster::found_alone("memory_limit = \"256MiB\"\n", 1);
+    let mut cluster = ProcessCluster::bootstrap_exclusive("memory_limit = \"256MiB\"\n", 1);
     let ports = open_redis_ports(&mut cluster);
-    let leader = cluster.leader();
-    let mut writer = Redis::connect(ports[leader]);
+    let leader = cluster.wait_for_leader();
+    let mut writer = RedisTextClient::connect(ports[leader]);
     let value = "v".repeat(5_000);
     // Replies are built from these items, 3 MB each.
     for _ in 0..60 {
-        writer.ask(&format!("RPUSH list{}", format!(" {value}").repeat(10)));
+        writer.run_command(&format!("RPUSH list{}", format!(" {value}").repeat(10)));
     }
-    assert_eq!(writer.ask("LLEN list"), "600");
+    assert_eq!(writer.run_command("LLEN list"), "600");
     let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$900000\r\n{}\r\n", "v".repeat(900_000));
     let open = format!("MULTI\r\n{set}{set}");
     let unread = "MULTI\r\nLRANGE list 0 -1\r\nEXEC\r\n".repeat(3);
-    let mut clients: Vec<_> = (0..150).map(|_| Redis::connect(ports[leader])).collect();
+    let mut clients: Vec<_> = (0..150).map(|_| RedisTextClient::connect(ports[leader])).collect();
     for client in &mut clients {
         client.send(&open);
-        assert_eq!([(); 3].map(|()| client.answer()), ["OK", "QUEUED", "QUEUED"]);
+        assert_eq!([(); 3].map(|()| client.read_reply()), ["OK", "QUEUED", "QUEUED"]);
     }
     for client in &mut clients {
         client.send(&format!("DISCARD\r\n{unread}"));
     }
     // It is in the log behind those that were let in.
-    assert_eq!(writer.ask("SET small 1"), "OK");
+    assert_eq!(writer.run_command("SET small 1"), "OK");
     let peak_mib = cluster.nodes[leader].memory_bytes("VmHWM") >> 20;
     assert!(peak_mib < 256, "{peak_mib} MiB");
 }
 
 #[test]
 fn redis_clients_are_served_at_any_node() {
-    let mut dev = Dev::start(&[]);
-    let pids = dev.up();
-    let [mut first, mut second] = [1, 2].map(|node| Redis::connect(dev.base_port + 200 + node));
-    assert_eq!(first.ask("SET session data EX 100"), "OK");
-    assert_eq!(second.ask("GETEX session EX 200"), "data");
-    let left: u32 = first.ask("TTL session").parse().expect("seconds");
+    let mut dev = DevProcess::start(&[]);
+    let pids = dev.wait_until_up();
+    let [mut first, mut second] = [1, 2].map(|node| RedisTextClient::connect(dev.base_port + 200 + node));
+    assert_eq!(first.run_command("SET session data EX 100"), "OK");
+    assert_eq!(second.run_command("GETEX session EX 200"), "data");
+    let left: u32 = first.run_command("TTL session").parse().expect("seconds");
     assert!((150..=200).contains(&left), "{left}");
     let read = dev.client(3).send("GET", "/v1/kv/session", &[], b"").expect("an answer");
     assert_eq!((read.status, &*read.text()), (200, "data"));
@@ -154,49 +152,49 @@ fn redis_clients_are_served_at_any_node() {
     let commands = |n| format!("INCR hits\r\nSET key{n} {n}\r\nGET key{n}\r\n");
     first.send(&(1..=count).map(commands).collect::<String>());
     for n in 1..=count {
-        let answers = [first.answer(), first.answer(), first.answer()];
-        assert_eq!(answers, [n.to_string(), "OK".to_owned(), n.to_string()]);
+        let replies = [first.read_reply(), first.read_reply(), first.read_reply()];
+        assert_eq!(replies, [n.to_string(), "OK".to_owned(), n.to_string()]);
     }
-    assert_eq!(second.ask("MGET key1 key2 none key3"), "[1, 2, nil, 3]");
+    assert_eq!(second.run_command("MGET key1 key2 none key3"), "[1, 2, nil, 3]");
 
     // A transaction runs atomically, unless a watched key has changed.
-    assert_eq!(first.ask("WATCH {a}1"), "OK");
+    assert_eq!(first.run_command("WATCH {a}1"), "OK");
     assert_eq!(
-        [first.ask("MULTI"), first.ask("SET {a}1 x"), first.ask("GET {a}1")],
+        [first.run_command("MULTI"), first.run_command("SET {a}1 x"), first.run_command("GET {a}1")],
         ["OK", "QUEUED", "QUEUED"]
     );
-    assert_eq!(first.ask("EXEC"), "[OK, x]");
-    assert_eq!(first.ask("WATCH {a}1"), "OK");
-    assert_eq!(second.ask("SET {a}1 y"), "OK");
+    assert_eq!(first.run_command("EXEC"), "[OK, x]");
+    assert_eq!(first.run_command("WATCH {a}1"), "OK");
+    assert_eq!(second.run_command("SET {a}1 y"), "OK");
     assert_eq!(
-        [first.ask("MULTI"), first.ask("SET {a}1 z"), first.ask("EXEC")],
+        [first.run_command("MULTI"), first.run_command("SET {a}1 z"), first.run_command("EXEC")],
         ["OK", "QUEUED", "nil"]
     );
-    assert_eq!(second.ask("GET {a}1"), "y");
+    assert_eq!(second.run_command("GET {a}1"), "y");
 
     // An error affects only its own command or connection.
-    assert_eq!(first.ask("INCR session"), "error ERR value is not an integer or out of range");
-    assert_eq!(first.ask("GET"), "error ERR wrong number of arguments for 'get' command");
-    assert_eq!(first.ask("*1\r\n!"), "error ERR Protocol error: expected '$', got '!'");
+    assert_eq!(first.run_command("INCR session"), "error ERR value is not an integer or out of range");
+    assert_eq!(first.run_command("GET"), "error ERR wrong number of arguments for 'get' command");
+    assert_eq!(first.run_command("*1\r\n!"), "error ERR Protocol error: expected '$', got '!'");
     let ended = first.stream.read(&mut [0; 1]);
     assert_eq!(ended.expect("it is closed in order"), 0);
 
-    each_slot_is_led_somewhere(dev.base_port + 301);
-    counts_stay_exact_when_a_node_dies(&mut second, pids[2]);
+    check_cluster_redirects(dev.base_port + 301);
+    check_counts_survive_kill(&mut second, pids[2]);
 }
 
 /// Clients that route themselves are told where a key is, and find it there.
-fn each_slot_is_led_somewhere(port: u16) {
-    let mut asked = Redis::connect(port);
+fn check_cluster_redirects(port: u16) {
+    let mut asked = RedisTextClient::connect(port);
     let mut moved = 0;
     for n in 0..50 {
-        let answer = asked.ask(&format!("GET key{}", n + 1));
-        let found = if let Some(to) = answer.strip_prefix("error MOVED ") {
+        let reply = asked.run_command(&format!("GET key{}", n + 1));
+        let found = if let Some(to) = reply.strip_prefix("error MOVED ") {
             moved += 1;
             let port = to.rsplit(':').next().expect("an address").parse().expect("a port");
-            Redis::connect(port).ask(&format!("GET key{}", n + 1))
+            RedisTextClient::connect(port).run_command(&format!("GET key{}", n + 1))
         } else {
-            answer
+            reply
         };
         assert_eq!(found, (n + 1).to_string());
     }
@@ -204,7 +202,7 @@ fn each_slot_is_led_somewhere(port: u16) {
 }
 
 /// An acknowledged write holds, and an unknown outcome is reported as such.
-fn counts_stay_exact_when_a_node_dies(client: &mut Redis, pid: u32) {
+fn check_counts_survive_kill(client: &mut RedisTextClient, pid: u32) {
     let pid = Pid::from_raw(i32::try_from(pid).expect("a process")).expect("a process");
     let (mut counted, mut unknown) = (0, 0);
     for n in 0..600 {
@@ -212,16 +210,16 @@ fn counts_stay_exact_when_a_node_dies(client: &mut Redis, pid: u32) {
             kill_process(pid, Signal::KILL).expect("it runs");
         }
         // In all shards.
-        let answer = client.ask(&format!("INCR count{}", n % 12));
-        if answer.starts_with("error UNKNOWN ") {
+        let reply = client.run_command(&format!("INCR count{}", n % 12));
+        if reply.starts_with("error UNKNOWN ") {
             unknown += 1;
-        } else if !answer.starts_with("error ") {
+        } else if !reply.starts_with("error ") {
             counted += 1;
         }
     }
     let sum = eventually("all shards are led again", || {
         let all: String = (0..12).map(|n| format!(" count{n}")).collect();
-        let sums = client.ask(&format!("MGET{all}"));
+        let sums = client.run_command(&format!("MGET{all}"));
         let sums = sums.trim_matches(['[', ']']).split(", ").map(str::parse);
         sums.collect::<Result<Vec<i32>, _>>().ok().map(|sums| sums.iter().sum::<i32>())
     });
@@ -233,30 +231,21 @@ fn counts_stay_exact_when_a_node_dies(client: &mut Redis, pid: u32) {
 const SAVED: &str = "cli/src/command/import/redis/fixtures/small.rdb";
 
 #[test]
-fn keys_of_redis_come_over_with_their_times_to_live() {
-    let mut dev = Dev::start_steady();
-    dev.up();
-    let run = |words: &str| {
-        let output = dev
-            .script(&words.replace("steadfast ", &format!("{PROGRAM} ")))
-            .output()
-            .expect("a shell");
+fn import_from_redis_keeps_ttls() {
+    let mut dev = DevProcess::start_steady();
+    dev.wait_until_up();
+    let run = |args: &str| {
+        let output = dev.script_command(&args.replace("steadfast ", &format!("{PROGRAM} "))).output().expect("a shell");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         (output.status.code(), text(&output.stdout), text(&output.stderr))
     };
     let saved = format!("{}/{SAVED}", env!("CARGO_MANIFEST_DIR"));
-    let (code, said, left) =
-        run(&format!("gzip -c {saved} > dump.rdb.gz; steadfast import dump.rdb.gz"));
+    let (code, said, left) = run(&format!("gzip -c {saved} > dump.rdb.gz; steadfast import dump.rdb.gz"));
     assert_eq!((code, &*said), (Some(10), "imported 17 keys, 1 had expired\n"), "{left}");
     assert!(left.contains("left out 1 key of database 3: elsewhere\n"), "{left}");
-    for (words, code) in
-        [("tee cut.rdb | steadfast import -", 1), ("cksum; steadfast import cut.rdb", 2)]
-    {
-        let cut = run(&format!("head -c 9999 {saved} | {words}"));
-        assert!(
-            cut.0 == Some(code) && cut.2.contains("it is truncated after 9999 bytes"),
-            "{cut:?}"
-        );
+    for (args, code) in [("tee cut.rdb | steadfast import -", 1), ("cksum; steadfast import cut.rdb", 2)] {
+        let cut = run(&format!("head -c 9999 {saved} | {args}"));
+        assert!(cut.0 == Some(code) && cut.2.contains("it is truncated after 9999 bytes"), "{cut:?}");
     }
 
     let from = format!("redis://127.0.0.1:{}", dev.base_port + 201);
@@ -275,10 +264,7 @@ fn keys_of_redis_come_over_with_their_times_to_live() {
     let (_, until, _) = run("steadfast do PEXPIRETIME until");
     let until: u64 = until.trim().parse().expect("a time");
     assert!(until.abs_diff(4_102_444_800_000) < 60_000, "{until}");
-    assert_eq!(
-        run("steadfast get i64 -o raw; steadfast get packed -o raw | wc -c").1,
-        "90071992547409931800\n"
-    );
+    assert_eq!(run("steadfast get i64 -o raw; steadfast get packed -o raw | wc -c").1, "90071992547409931800\n");
 }
 
 /// Jobs of each producer.
@@ -286,7 +272,7 @@ const JOBS: usize = 300;
 
 /// The outcomes of pushes or pops.
 #[derive(Default)]
-struct Told {
+struct JobOutcomes {
     certain: Vec<String>,
     /// Jobs with an unknown outcome; for a pop the name is unknown too.
     unknown: Vec<String>,
@@ -294,43 +280,38 @@ struct Told {
 
 #[test]
 fn each_job_is_done_once_though_the_leader_dies() {
-    let mut dev = Dev::start(&[]);
-    let pids = dev.up();
-    let leader = leader(dev.base_port + 300, "{jobs}");
-    let ports: Vec<u16> =
-        (1..=3).filter(|it| *it != leader).map(|it| dev.base_port + 200 + it).collect();
+    let mut dev = DevProcess::start(&[]);
+    let pids = dev.wait_until_up();
+    let leader = leader_of_key(dev.base_port + 300, "{jobs}");
+    let ports: Vec<u16> = (1..=3).filter(|it| *it != leader).map(|it| dev.base_port + 200 + it).collect();
     let pid = i32::try_from(pids[usize::from(leader) - 1]).expect("a process");
     let pid = Pid::from_raw(pid).expect("a process");
 
     // A client that blocks before the leader dies is served by the next one.
-    let mut patient = Redis::connect(ports[0]);
+    let mut patient = RedisTextClient::connect(ports[0]);
     patient.send("BLPOP {jobs}later 0\r\n");
-    let mut client = Redis::connect(ports[0]);
-    eventually("it waits", || {
-        client.ask("INFO clients").contains("blocked_clients:1").then_some(())
-    });
+    let mut client = RedisTextClient::connect(ports[0]);
+    eventually("it waits", || client.run_command("INFO clients").contains("blocked_clients:1").then_some(()));
 
     let is_over = AtomicBool::new(false);
     let (pushed, popped) = thread::scope(|scope| {
         let workers: Vec<_> = (0..8)
             .map(|n| (ports[n % 2], &is_over))
-            .map(|(port, is_over)| scope.spawn(move || work(port, is_over)))
+            .map(|(port, is_over)| scope.spawn(move || consume_jobs(port, is_over)))
             .collect();
         let producers: Vec<_> = (0..2)
             .map(|n| (n, ports[n]))
-            .map(|(n, port)| scope.spawn(move || produce(port, n, (n == 0).then_some(pid))))
+            .map(|(n, port)| scope.spawn(move || produce_jobs(port, n, (n == 0).then_some(pid))))
             .collect();
-        let pushed: Vec<Told> =
-            producers.into_iter().map(|it| it.join().expect("no panic")).collect();
+        let pushed: Vec<JobOutcomes> = producers.into_iter().map(|it| it.join().expect("no panic")).collect();
         is_over.store(true, Ordering::Relaxed);
-        let popped: Vec<Told> =
-            workers.into_iter().map(|it| it.join().expect("no panic")).collect();
+        let popped: Vec<JobOutcomes> = workers.into_iter().map(|it| it.join().expect("no panic")).collect();
         (pushed, popped)
     });
 
-    assert_eq!(client.ask("RPUSH {jobs}later x"), "1");
-    assert_eq!(patient.answer(), "[{jobs}later, x]");
-    assert_eq!(client.ask("LLEN {jobs}"), "0", "workers left when there was nothing");
+    assert_eq!(client.run_command("RPUSH {jobs}later x"), "1");
+    assert_eq!(patient.read_reply(), "[{jobs}later, x]");
+    assert_eq!(client.run_command("LLEN {jobs}"), "0", "workers left when there was nothing");
 
     let lost_max: usize = popped.iter().map(|told| told.unknown.len()).sum();
     let done: Vec<&String> = popped.iter().flat_map(|told| &told.certain).collect();
@@ -345,10 +326,10 @@ fn each_job_is_done_once_though_the_leader_dies() {
 }
 
 /// Returns the number of the node that leads a key.
-fn leader(base_port: u16, key: &str) -> u16 {
-    let answer = Redis::connect(base_port + 1).ask(&format!("LLEN {key}"));
-    let Some(to) = answer.strip_prefix("error MOVED ") else {
-        assert_eq!(answer, "0");
+fn leader_of_key(base_port: u16, key: &str) -> u16 {
+    let reply = RedisTextClient::connect(base_port + 1).run_command(&format!("LLEN {key}"));
+    let Some(to) = reply.strip_prefix("error MOVED ") else {
+        assert_eq!(reply, "0");
         return 1;
     };
     let port: u16 = to.rsplit(':').next().expect("an address").parse().expect("a port");
@@ -356,17 +337,17 @@ fn leader(base_port: u16, key: &str) -> u16 {
 }
 
 /// Pushes jobs, and kills a process half way.
-fn produce(port: u16, number: usize, kills: Option<Pid>) -> Told {
-    let (mut client, mut told) = (Redis::connect(port), Told::default());
+fn produce_jobs(port: u16, number: usize, kills: Option<Pid>) -> JobOutcomes {
+    let (mut client, mut told) = (RedisTextClient::connect(port), JobOutcomes::default());
     for n in 0..JOBS {
         if let Some(pid) = kills.filter(|_| n == JOBS / 2) {
             kill_process(pid, Signal::KILL).expect("it runs");
         }
         let job = format!("{number}-{n}");
-        let answer = client.ask(&format!("RPUSH {{jobs}} {job}"));
-        if answer.starts_with("error UNKNOWN ") {
+        let reply = client.run_command(&format!("RPUSH {{jobs}} {job}"));
+        if reply.starts_with("error UNKNOWN ") {
             told.unknown.push(job);
-        } else if !answer.starts_with("error ") {
+        } else if !reply.starts_with("error ") {
             told.certain.push(job);
         }
     }
@@ -374,16 +355,16 @@ fn produce(port: u16, number: usize, kills: Option<Pid>) -> Told {
 }
 
 /// Takes jobs until there are no more.
-fn work(port: u16, is_over: &AtomicBool) -> Told {
-    let (mut client, mut told) = (Redis::connect(port), Told::default());
+fn consume_jobs(port: u16, is_over: &AtomicBool) -> JobOutcomes {
+    let (mut client, mut told) = (RedisTextClient::connect(port), JobOutcomes::default());
     loop {
         let was_over = is_over.load(Ordering::Relaxed);
-        let answer = client.ask("BLPOP {jobs} 0.5");
-        if let Some(job) = answer.strip_prefix("[{jobs}, ") {
+        let reply = client.run_command("BLPOP {jobs} 0.5");
+        if let Some(job) = reply.strip_prefix("[{jobs}, ") {
             told.certain.push(job.trim_end_matches(']').to_owned());
-        } else if answer.starts_with("error UNKNOWN ") {
-            told.unknown.push(answer);
-        } else if answer == "nil" && was_over {
+        } else if reply.starts_with("error UNKNOWN ") {
+            told.unknown.push(reply);
+        } else if reply == "nil" && was_over {
             return told;
         }
     }

@@ -12,7 +12,7 @@ const MAGIC: &[u8] = b"sfwal\r\n\x01";
 
 /// A batch, where it lies and what it says.
 #[derive(Clone, Debug)]
-pub(crate) struct Batch {
+pub(crate) struct OnDiskWalBatch {
     pub(crate) path: PathBuf,
     pub(crate) offset: usize,
     pub(crate) sequence: u64,
@@ -22,7 +22,7 @@ pub(crate) struct Batch {
 }
 
 /// Returns the batches of a node's log, by sequence.
-pub(crate) fn batches(data: &Path) -> Vec<Batch> {
+pub(crate) fn read_wal_batches(data: &Path) -> Vec<OnDiskWalBatch> {
     let mut batches = Vec::new();
     for file in fs::read_dir(data.join("log")).expect("a log") {
         let path = file.expect("a log").path();
@@ -33,20 +33,19 @@ pub(crate) fn batches(data: &Path) -> Vec<Batch> {
                 continue;
             }
             let word = |i| u64::from_le_bytes(at[i..i + 8].try_into().expect("eight bytes"));
-            let half =
-                |i| u32::from_le_bytes(at[i..i + 4].try_into().expect("four bytes")) as usize;
+            let half = |i| u32::from_le_bytes(at[i..i + 4].try_into().expect("four bytes")) as usize;
             let (sequence, synced) = (word(48), word(56));
             let (span, len) = (half(72) * BLOCK_BYTES, half(76));
-            batches.push(Batch { path: path.clone(), offset, sequence, synced, span, len });
+            batches.push(OnDiskWalBatch { path: path.clone(), offset, sequence, synced, span, len });
         }
     }
     batches.sort_by_key(|batch| batch.sequence);
     batches
 }
 
-impl Batch {
+impl OnDiskWalBatch {
     /// Flips a bit of its payload, `part` of the way through.
-    pub(crate) fn flip(&self, part: f64) {
+    pub(crate) fn flip_bit(&self, part: f64) {
         let mut bytes = fs::read(&self.path).expect("a segment");
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "in bounds")]
         let within = (self.len as f64 * part) as usize;
@@ -55,14 +54,14 @@ impl Batch {
     }
 
     /// Writes zeros from `from` bytes into it to its end, as if that had never reached the disk.
-    pub(crate) fn tear(&self, from: usize) {
+    pub(crate) fn zero_from(&self, from: usize) {
         let mut bytes = fs::read(&self.path).expect("a segment");
         bytes[self.offset + from..self.offset + self.span].fill(0);
         fs::write(&self.path, bytes).expect("a segment");
     }
 
     /// Writes the first `bytes` of another batch after it, as if a write had been cut off.
-    pub(crate) fn follow_with(&self, other: &Self, bytes: usize) {
+    pub(crate) fn append_partial_batch(&self, other: &Self, bytes: usize) {
         let source = fs::read(&other.path).expect("a segment");
         let mut target = fs::read(&self.path).expect("a segment");
         let at = self.offset + self.span;

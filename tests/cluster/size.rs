@@ -19,9 +19,9 @@ use std::time::{Duration, Instant};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::harness::Cluster;
-use crate::http::Client;
-use crate::{LOOK_INTERVAL, eventually, seed, within};
+use crate::harness::ProcessCluster;
+use crate::http::TestHttpClient;
+use crate::{LOOK_INTERVAL, eventually, eventually_within, test_seed};
 
 const KEYS_DEFAULT: usize = 10_000;
 /// From this many keys on, bounds are checked.
@@ -39,35 +39,34 @@ const SLOWDOWN_MAX: u32 = 3;
 /// Fewer writes than this have no p99.
 const SAMPLES_MIN: usize = 1_000;
 
-fn keys() -> usize {
+fn key_count() -> usize {
     match std::env::var("STEADFAST_TEST_KEYS") {
         Ok(text) => text.parse().expect("STEADFAST_TEST_KEYS is a number"),
         Err(_) => KEYS_DEFAULT,
     }
 }
 
-fn target(key: usize) -> String {
+fn key_url_path(key: usize) -> String {
     format!("/v1/kv/session/{key:016}")
 }
 
 /// What was seen of the nodes while clients wrote.
 #[derive(Debug, Default)]
-struct Seen {
+struct ResourceSamples {
     memory_bytes: u64,
     log_disk_bytes: u64,
     /// When some node was writing or reading back a snapshot.
     snapshots: Vec<Range<Instant>>,
 }
 
-impl Seen {
-    /// Polls all nodes until `done`.
-    fn watch(cluster: &Cluster, done: &AtomicBool) -> Self {
+impl ResourceSamples {
+    fn sample_until_done(cluster: &ProcessCluster, done: &AtomicBool) -> Self {
         let mut seen = Self::default();
         let mut since = None;
         while !done.load(Ordering::Relaxed) {
             for node in &cluster.nodes {
                 seen.memory_bytes = seen.memory_bytes.max(node.memory_bytes("VmRSS"));
-                seen.log_disk_bytes = seen.log_disk_bytes.max(bytes_in(&node.data.join("log")));
+                seen.log_disk_bytes = seen.log_disk_bytes.max(directory_bytes(&node.data.join("log")));
             }
             let snapshotting = cluster.nodes.iter().any(|node| is_snapshotting(&node.data));
             match (since, snapshotting) {
@@ -85,8 +84,7 @@ impl Seen {
     }
 }
 
-/// Returns the bytes of the files in a directory.
-fn bytes_in(directory: &Path) -> u64 {
+fn directory_bytes(directory: &Path) -> u64 {
     let files = fs::read_dir(directory).expect("a log").filter_map(Result::ok);
     files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
 }
@@ -104,19 +102,19 @@ fn is_snapshotting(data: &Path) -> bool {
 
 /// Writes, through all nodes, until there is no next key. Returns when each write began, and how
 /// long it took.
-fn write(
-    cluster: &Cluster,
+fn write_keys_timed(
+    cluster: &ProcessCluster,
     next: impl Fn(usize) -> Option<usize> + Sync,
-) -> (Vec<(Instant, Duration)>, Seen) {
+) -> (Vec<(Instant, Duration)>, ResourceSamples) {
     let (all, done) = (Mutex::new(Vec::new()), AtomicBool::new(false));
     let seen = std::thread::scope(|scope| {
-        let watch = scope.spawn(|| Seen::watch(cluster, &done));
+        let watch = scope.spawn(|| ResourceSamples::sample_until_done(cluster, &done));
         let clients: Vec<_> = (0..CLIENTS)
             .map(|client| {
                 let (next, all) = (&next, &all);
                 let http = cluster.nodes[client % cluster.nodes.len()].client();
                 scope.spawn(move || {
-                    let times = put_all(http, || next(client));
+                    let times = put_all_timed(http, || next(client));
                     all.lock().expect("no panics").extend(times);
                 })
             })
@@ -128,15 +126,15 @@ fn write(
     (all.into_inner().expect("no panics"), seen)
 }
 
-fn put_all(mut http: Client, next: impl Fn() -> Option<usize>) -> Vec<(Instant, Duration)> {
+fn put_all_timed(mut http: TestHttpClient, next: impl Fn() -> Option<usize>) -> Vec<(Instant, Duration)> {
     let value = [b'v'; VALUE_BYTES];
     let mut times = Vec::new();
     while let Some(key) = next() {
         eventually("a write succeeds", || {
             let began = Instant::now();
-            let answer = http.send("PUT", &target(key), &[], &value).ok()?;
+            let response = http.send("PUT", &key_url_path(key), &[], &value).ok()?;
             times.push((began, began.elapsed()));
-            matches!(answer.status, 200 | 201).then_some(())
+            matches!(response.status, 200 | 201).then_some(())
         });
     }
     times
@@ -148,27 +146,25 @@ fn p99(mut times: Vec<Duration>) -> Option<Duration> {
 }
 
 #[test]
-fn many_keys_fit_and_come_back() {
-    let keys = keys();
+fn many_keys_fit_in_memory_and_survive_a_restart() {
+    let keys = key_count();
     let checked = KEYS_CHECKED <= keys;
-    let mut cluster = Cluster::found_with("", SHARDS);
+    let mut cluster = ProcessCluster::bootstrap_shards("", SHARDS);
 
-    let numbers: Vec<_> =
-        (0..CLIENTS).map(|client| Mutex::new((client..keys).step_by(CLIENTS))).collect();
+    let numbers: Vec<_> = (0..CLIENTS).map(|client| Mutex::new((client..keys).step_by(CLIENTS))).collect();
     let next = |client: usize| numbers[client].lock().expect("no panics").next();
     let began = Instant::now();
-    let (_, loading) = write(&cluster, next);
+    let (_, loading) = write_keys_timed(&cluster, next);
     println!("{keys} keys loaded in {:?}", began.elapsed());
 
-    let random = Mutex::new(StdRng::seed_from_u64(seed()));
+    let random = Mutex::new(StdRng::seed_from_u64(test_seed()));
     let until = Instant::now() + Duration::from_secs(OVERWRITE_SECONDS[usize::from(checked)]);
-    let (times, overwriting) = write(&cluster, |_| {
+    let (times, overwriting) = write_keys_timed(&cluster, |_| {
         let draw = || random.lock().expect("no panics").random_range(0..keys);
         (Instant::now() < until).then(draw)
     });
-    let beside = |(began, _): &&(Instant, Duration)| {
-        overwriting.snapshots.iter().any(|snapshot| snapshot.contains(began))
-    };
+    let beside =
+        |(began, _): &&(Instant, Duration)| overwriting.snapshots.iter().any(|snapshot| snapshot.contains(began));
     let with = p99(times.iter().filter(beside).map(|(_, took)| *took).collect());
     let without = p99(times.iter().filter(|it| !beside(it)).map(|(_, took)| *took).collect());
     let memory = loading.memory_bytes.max(overwriting.memory_bytes);
@@ -186,19 +182,16 @@ fn many_keys_fit_and_come_back() {
     cluster.nodes[node].stop();
     let began = Instant::now();
     cluster.nodes[node].start();
-    let ready = || cluster.nodes[node].answers("/readyz").then_some(());
-    within(Duration::from_secs(120), "the node is ready", ready);
+    let ready = || cluster.nodes[node].responds_ok("/readyz").then_some(());
+    eventually_within(Duration::from_secs(120), "the node is ready", ready);
     let restart = began.elapsed();
-    println!(
-        "a node was ready after {restart:?}, with {} MiB",
-        cluster.nodes[node].memory_bytes("VmRSS") >> 20
-    );
+    println!("a node was ready after {restart:?}, with {} MiB", cluster.nodes[node].memory_bytes("VmRSS") >> 20);
     for key in (0..keys).step_by(keys / 100) {
-        let name = target(key);
+        let name = key_url_path(key);
         let name = name.strip_prefix("/v1/kv/").expect("it has it");
         assert_eq!(cluster.get(node, name), Some(vec![b'v'; VALUE_BYTES]));
     }
-    cluster.check_equal();
+    cluster.assert_replicas_equal();
 
     if checked {
         assert!(memory < MEMORY_BYTES_MAX, "{} MiB of memory", memory >> 20);

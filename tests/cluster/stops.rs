@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use super::harness::{Cluster, SMALL, STEADY};
-use super::load::{Load, Plan};
-use super::{eventually, rounds, seed};
+use super::harness::{ProcessCluster, SMALL, STEADY};
+use super::load::{BackgroundLoad, LoadPlan};
+use super::{eventually, kill_rounds, test_seed};
 use crate::PATIENCE;
-use crate::harness::turn;
-use crate::http::Failure;
-use crate::load::Outcome;
-use crate::process::Process;
+use crate::harness::acquire_shared_permit;
+use crate::http::TestHttpError;
+use crate::load::LoadOutcome;
+use crate::process::NodeProcess;
 
 /// How long a node may take to stop when it is asked to.
 pub(crate) const STOP_MAX: Duration = Duration::from_secs(8);
@@ -25,10 +25,10 @@ const ATTEMPTS: usize = 10;
 const IDLE_MAX: Duration = Duration::from_secs(5);
 
 #[test]
-fn a_leader_without_followers_refuses_and_never_shows_the_past() {
-    let cluster = Cluster::found(SMALL);
+fn a_leader_without_followers_refuses_and_serves_no_stale_read() {
+    let cluster = ProcessCluster::bootstrap(SMALL);
     cluster.put(0, "k", b"before");
-    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let (leader, followers) = (cluster.wait_for_leader(), cluster.followers());
     followers.iter().for_each(|&node| cluster.nodes[node].freeze());
     let mut client = cluster.client(leader);
     let mut in_doubt = Vec::new();
@@ -50,7 +50,7 @@ fn a_leader_without_followers_refuses_and_never_shows_the_past() {
             status => panic!("{status}: {}", write.text()),
         }
     }
-    assert!(cluster.nodes[leader].answers("/livez"), "it lives without a majority");
+    assert!(cluster.nodes[leader].responds_ok("/livez"), "it lives without a majority");
     followers.iter().for_each(|&node| cluster.nodes[node].thaw());
     for node in 0..3 {
         let value = cluster.get(node, "k").expect("it was stored");
@@ -58,17 +58,17 @@ fn a_leader_without_followers_refuses_and_never_shows_the_past() {
     }
     cluster.put(0, "k", b"after");
     assert_eq!(cluster.get(followers[0], "k").as_deref(), Some(&b"after"[..]));
-    cluster.check_equal();
+    cluster.assert_replicas_equal();
 }
 
 #[test]
-fn a_leader_that_stood_still_does_not_show_the_past() {
-    let cluster = Cluster::found(SMALL);
+fn a_thawed_old_leader_serves_no_stale_read() {
+    let cluster = ProcessCluster::bootstrap(SMALL);
     cluster.put(0, "k", b"old");
-    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let (leader, followers) = (cluster.wait_for_leader(), cluster.followers());
     cluster.nodes[leader].freeze();
     eventually("another leads", || {
-        let view = cluster.view(followers[0])?;
+        let view = cluster.cluster_view(followers[0])?;
         let led = view["shards"][1]["leader"].as_u64()?;
         (led != leader as u64 + 1).then_some(())
     });
@@ -80,48 +80,47 @@ fn a_leader_that_stood_still_does_not_show_the_past() {
         cluster.nodes[leader].thaw();
         asked.join().expect("no panic")
     });
-    let answer = asked.expect("an answer");
-    assert!(answer.status == 503 || answer.body == b"new", "{}: {}", answer.status, answer.text());
-    cluster.check_equal();
+    let response = asked.expect("an answer");
+    assert!(response.status == 503 || response.body == b"new", "{}: {}", response.status, response.text());
+    cluster.assert_replicas_equal();
 }
 
 #[test]
-fn a_node_that_is_asked_to_stop_hands_over_and_ends_well() {
-    let mut cluster = Cluster::found(STEADY);
-    let load = Load::start(&cluster, seed(), Plan::default());
-    load.wait_for(200);
-    let leader = cluster.leader();
+fn graceful_stop_transfers_leadership_and_exits_cleanly() {
+    let mut cluster = ProcessCluster::bootstrap(STEADY);
+    let load = BackgroundLoad::start(&cluster, test_seed(), LoadPlan::default());
+    load.wait_for_writes(200);
+    let leader = cluster.wait_for_leader();
     let asked = Instant::now();
-    cluster.nodes[leader].signal(Signal::TERM);
-    let gap = load.first_after(asked);
+    cluster.nodes[leader].send_signal(Signal::TERM);
+    let gap = load.time_to_next_write(asked);
     let ended = cluster.nodes[leader].wait_exit(STOP_MAX);
     println!("stopped in {:?}; first write {gap:?} after the signal", asked.elapsed());
     assert!(ended.success(), "{ended}");
-    let said = cluster.nodes[leader].said();
+    let said = cluster.nodes[leader].log_output();
     assert!(said.contains("stopped"), "{said}");
     assert!(!said.contains("leadership could not be transferred"), "{said}");
-    load.wait_for(200);
-    only_turned_away(&load.finish(&cluster));
+    load.wait_for_writes(200);
+    assert_only_rejections(&load.finish(&cluster));
 }
 
 /// Clients of a stopping node are turned away, and see no other error.
 #[track_caller]
-pub(crate) fn only_turned_away(outcome: &Outcome) {
+pub(crate) fn assert_only_rejections(outcome: &LoadOutcome) {
     let expected = |how: &str| how == "not sent: connection refused";
-    let unexpected: Vec<_> =
-        outcome.failures.iter().filter(|((_, how), _)| !expected(how)).collect();
+    let unexpected: Vec<_> = outcome.failures.iter().filter(|((_, how), _)| !expected(how)).collect();
     assert!(unexpected.is_empty(), "{unexpected:#?}");
 }
 
 #[test]
 fn a_rolling_restart_fails_no_request() {
-    let mut cluster = Cluster::found_alone(SMALL, 6);
-    let load = Load::start(&cluster, seed(), Plan::default());
-    for round in 0..rounds() {
+    let mut cluster = ProcessCluster::bootstrap_exclusive(SMALL, 6);
+    let load = BackgroundLoad::start(&cluster, test_seed(), LoadPlan::default());
+    for round in 0..kill_rounds() {
         for node in 0..3 {
-            load.wait_for(100);
+            load.wait_for_writes(100);
             let asked = Instant::now();
-            cluster.nodes[node].signal(Signal::TERM);
+            cluster.nodes[node].send_signal(Signal::TERM);
             let ended = cluster.nodes[node].wait_exit(STOP_MAX);
             assert!(ended.success(), "{ended}");
             println!("round {round}: node {} stopped in {:?}", node + 1, asked.elapsed());
@@ -129,22 +128,22 @@ fn a_rolling_restart_fails_no_request() {
             cluster.wait_ready();
         }
     }
-    only_turned_away(&load.finish(&cluster));
-    cluster.check_equal();
+    assert_only_rejections(&load.finish(&cluster));
+    cluster.assert_replicas_equal();
 }
 
 #[test]
-fn a_connection_that_stood_idle_gets_one_more_answer() {
-    let mut cluster = Cluster::found(SMALL);
+fn an_idle_connection_gets_one_more_response_during_shutdown() {
+    let mut cluster = ProcessCluster::bootstrap(SMALL);
     cluster.put(0, "k", b"v");
-    let leader = cluster.leader();
+    let leader = cluster.wait_for_leader();
     let mut idle = cluster.client(leader);
     assert_eq!(idle.send("GET", "/v1/kv/k", &[], b"").expect("an answer").status, 200);
     let asked = Instant::now();
-    cluster.nodes[leader].signal(Signal::TERM);
+    cluster.nodes[leader].send_signal(Signal::TERM);
     eventually("new connections are refused", || {
         let sent = cluster.client(leader).send("GET", "/livez", &[], b"");
-        matches!(sent, Err(Failure::Refused(_))).then_some(())
+        matches!(sent, Err(TestHttpError::Refused(_))).then_some(())
     });
     let last = idle.send("PUT", "/v1/kv/k", &[], b"w").expect("an answer");
     assert_eq!((last.status, last.header("connection")), (200, Some("close")), "{}", last.text());
@@ -155,23 +154,23 @@ fn a_connection_that_stood_idle_gets_one_more_answer() {
 }
 
 #[test]
-fn connections_that_stay_idle_hold_a_stop_for_a_while() {
-    let mut cluster = Cluster::found(SMALL);
+fn idle_connections_delay_shutdown_only_briefly() {
+    let mut cluster = ProcessCluster::bootstrap(SMALL);
     let [follower, _] = cluster.followers();
     let mut idle = cluster.client(follower);
     assert_eq!(idle.send("GET", "/livez", &[], b"").expect("an answer").status, 200);
     let asked = Instant::now();
-    cluster.nodes[follower].signal(Signal::TERM);
+    cluster.nodes[follower].send_signal(Signal::TERM);
     let ended = cluster.nodes[follower].wait_exit(STOP_MAX);
     assert!(ended.success(), "{ended}");
     assert!(IDLE_MAX <= asked.elapsed(), "{:?}", asked.elapsed());
     let sent = idle.send("GET", "/livez", &[], b"");
-    assert!(matches!(sent, Err(Failure::Refused(_))), "{sent:?}");
+    assert!(matches!(sent, Err(TestHttpError::Refused(_))), "{sent:?}");
 }
 
 #[test]
-fn a_service_manager_hears_when_a_node_answers_and_when_it_stops() {
-    let _turn = turn();
+fn systemd_is_notified_of_readiness_and_shutdown() {
+    let _turn = acquire_shared_permit();
     let root = tempfile::tempdir().expect("a temporary directory");
     let path = root.path().join("notify");
     let manager = UnixDatagram::bind(&path).expect("a new socket");
@@ -181,20 +180,20 @@ fn a_service_manager_hears_when_a_node_answers_and_when_it_stops() {
         let len = manager.recv(&mut told).expect("it is told in time");
         String::from_utf8_lossy(&told[..len]).trim().to_owned()
     };
-    let mut node = Process::new(root.path(), "n1", SMALL);
+    let mut node = NodeProcess::new(root.path(), "n1", SMALL);
     node.environment.push(("NOTIFY_SOCKET", path));
     node.start();
     assert_eq!(hears(), "READY=1");
-    assert!(node.answers("/livez") && !node.answers("/readyz"), "it can be founded");
+    assert!(node.responds_ok("/livez") && !node.responds_ok("/readyz"), "it can be founded");
     node.stop();
     assert_eq!(hears(), "STOPPING=1");
 }
 
 #[test]
-fn a_node_that_is_told_to_stop_while_it_starts_does() {
-    let _turn = turn();
+fn a_node_signalled_during_startup_stops() {
+    let _turn = acquire_shared_permit();
     let root = tempfile::tempdir().expect("a temporary directory");
-    let mut node = Process::new(root.path(), "n1", SMALL);
+    let mut node = NodeProcess::new(root.path(), "n1", SMALL);
     eventually("it was still starting", || {
         node.start();
         // It listens before it opens its files, and answers after that.
@@ -202,17 +201,17 @@ fn a_node_that_is_told_to_stop_while_it_starts_does() {
         let asked = Instant::now();
         node.stop();
         assert!(asked.elapsed() < IDLE_MAX, "{:?}", asked.elapsed());
-        node.said().contains("SIGTERM during startup: stopped").then_some(())
+        node.log_output().contains("SIGTERM during startup: stopped").then_some(())
     });
     node.start();
-    eventually("nothing is the worse for it", || node.answers("/livez").then_some(()));
+    eventually("nothing is the worse for it", || node.responds_ok("/livez").then_some(()));
 }
 
 #[test]
-fn a_node_of_no_cluster_stops_at_once() {
-    let mut cluster = Cluster::start(SMALL);
+fn a_node_without_a_cluster_stops_at_once() {
+    let mut cluster = ProcessCluster::start(SMALL);
     let asked = Instant::now();
-    cluster.nodes.iter_mut().for_each(Process::stop);
+    cluster.nodes.iter_mut().for_each(NodeProcess::stop);
     assert!(asked.elapsed() < IDLE_MAX, "{:?}", asked.elapsed());
 }
 
@@ -223,21 +222,21 @@ const WRITES_PER_ROUND: usize = 200;
 
 #[test]
 fn killed_leaders_lose_nothing_and_are_soon_replaced() {
-    let mut cluster = Cluster::found_alone(SMALL, 1);
-    let load = Load::start(&cluster, seed(), Plan::default());
+    let mut cluster = ProcessCluster::bootstrap_exclusive(SMALL, 1);
+    let load = BackgroundLoad::start(&cluster, test_seed(), LoadPlan::default());
     let mut gaps = Vec::new();
-    for _ in 0..rounds() {
-        load.wait_for(WRITES_PER_ROUND);
-        let leader = cluster.leader();
+    for _ in 0..kill_rounds() {
+        load.wait_for_writes(WRITES_PER_ROUND);
+        let leader = cluster.wait_for_leader();
         let died = Instant::now();
         cluster.nodes[leader].kill();
-        gaps.push(load.first_after(died));
-        load.wait_for(WRITES_PER_ROUND);
+        gaps.push(load.time_to_next_write(died));
+        load.wait_for_writes(WRITES_PER_ROUND);
         cluster.nodes[leader].start();
         cluster.wait_ready();
     }
     load.finish(&cluster);
-    cluster.check_equal();
+    cluster.assert_replicas_equal();
     gaps.sort_unstable();
     let at = |percent: usize| gaps[(gaps.len() * percent).div_ceil(100).max(1) - 1];
     println!(
@@ -253,48 +252,48 @@ fn killed_leaders_lose_nothing_and_are_soon_replaced() {
 
 #[test]
 fn nodes_use_all_their_threads_and_lose_nothing() {
-    let mut cluster = Cluster::found_with(&format!("{SMALL}threads = 4\n"), 6);
-    let load = Load::start(&cluster, seed(), Plan::default());
+    let mut cluster = ProcessCluster::bootstrap_shards(&format!("{SMALL}threads = 4\n"), 6);
+    let load = BackgroundLoad::start(&cluster, test_seed(), LoadPlan::default());
     for node in 0..2 {
-        load.wait_for(WRITES_PER_ROUND);
+        load.wait_for_writes(WRITES_PER_ROUND);
         cluster.nodes[node].kill();
-        load.wait_for(WRITES_PER_ROUND);
+        load.wait_for_writes(WRITES_PER_ROUND);
         cluster.nodes[node].start();
         cluster.wait_ready();
     }
     for thread in ["node-1", "node-2", "node-3"] {
-        eventually("each thread works", || (0 < cluster.nodes[2].ticks_of(thread)).then_some(()));
+        eventually("each thread works", || (0 < cluster.nodes[2].thread_cpu_ticks(thread)).then_some(()));
     }
     load.finish(&cluster);
-    cluster.check_equal();
-    cluster.nodes.iter_mut().for_each(Process::stop);
+    cluster.assert_replicas_equal();
+    cluster.nodes.iter_mut().for_each(NodeProcess::stop);
 }
 
 #[test]
 fn all_nodes_killed_at_once_lose_nothing() {
-    let mut cluster = Cluster::found(SMALL);
-    let load = Load::start(&cluster, seed(), Plan::default());
-    for round in 0..rounds().div_ceil(2) {
-        load.wait_for(WRITES_PER_ROUND);
-        cluster.nodes.iter_mut().for_each(Process::kill);
+    let mut cluster = ProcessCluster::bootstrap(SMALL);
+    let load = BackgroundLoad::start(&cluster, test_seed(), LoadPlan::default());
+    for round in 0..kill_rounds().div_ceil(2) {
+        load.wait_for_writes(WRITES_PER_ROUND);
+        cluster.nodes.iter_mut().for_each(NodeProcess::kill);
         for node in &mut cluster.nodes {
             node.start();
         }
         let restarted = Instant::now();
-        let gap = load.first_after(restarted);
+        let gap = load.time_to_next_write(restarted);
         println!("round {round}: serves {gap:?} after the restart");
         cluster.wait_ready();
     }
     load.finish(&cluster);
-    cluster.check_equal();
+    cluster.assert_replicas_equal();
 }
 
 #[test]
-fn a_node_killed_over_and_over_comes_back_each_time() {
-    let mut cluster = Cluster::found(SMALL);
-    let load = Load::start(&cluster, seed(), Plan { writers: 4, readers: 1, value_bytes: 10_000 });
-    for _ in 0..rounds() {
-        load.wait_for(WRITES_PER_ROUND);
+fn a_repeatedly_killed_node_recovers_each_time() {
+    let mut cluster = ProcessCluster::bootstrap(SMALL);
+    let load = BackgroundLoad::start(&cluster, test_seed(), LoadPlan { writers: 4, readers: 1, value_bytes: 10_000 });
+    for _ in 0..kill_rounds() {
+        load.wait_for_writes(WRITES_PER_ROUND);
         let [follower, _] = cluster.followers();
         cluster.nodes[follower].kill();
         // Killed again while it opens.
@@ -302,8 +301,8 @@ fn a_node_killed_over_and_over_comes_back_each_time() {
         cluster.nodes[follower].kill();
         cluster.nodes[follower].start();
         let node = &cluster.nodes[follower];
-        eventually("the node is ready", || node.answers("/readyz").then_some(()));
+        eventually("the node is ready", || node.responds_ok("/readyz").then_some(()));
     }
     load.finish(&cluster);
-    cluster.check_equal();
+    cluster.assert_replicas_equal();
 }

@@ -4,38 +4,37 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use crate::eventually;
-use crate::harness::{SMALL, turn};
-use crate::process::{PROGRAM, Process};
+use crate::harness::{SMALL, acquire_shared_permit};
+use crate::process::{NodeProcess, PROGRAM};
 
 const TOKEN: &str = "not-easily-guessed-0123";
 const OTHER: &str = "another-secret-4567-890";
 
 /// Three nodes, each started with the token of its own file.
-struct Locked {
-    nodes: Vec<Process>,
+struct TokenProtectedCluster {
+    nodes: Vec<NodeProcess>,
     files: Vec<PathBuf>,
     _root: tempfile::TempDir,
-    _turn: crate::harness::Turn,
+    _turn: crate::harness::ClusterRunPermit,
 }
 
-fn start(tokens: [&str; 3]) -> Locked {
-    let turn = turn();
+fn start_with_tokens(tokens: [&str; 3]) -> TokenProtectedCluster {
+    let turn = acquire_shared_permit();
     let root = tempfile::tempdir().expect("a temporary directory");
     let files: Vec<_> = (1..=3).map(|n| root.path().join(format!("token{n}"))).collect();
-    let mut nodes: Vec<_> =
-        (1..=3).map(|n| Process::new(root.path(), &format!("n{n}"), SMALL)).collect();
+    let mut nodes: Vec<_> = (1..=3).map(|n| NodeProcess::new(root.path(), &format!("n{n}"), SMALL)).collect();
     for ((node, file), token) in nodes.iter_mut().zip(&files).zip(tokens) {
         std::fs::write(file, format!("{token}\n")).expect("a new file");
-        node.start_with(&["--token-file", file.to_str().expect("text")]);
+        node.start_with_flags(&["--token-file", file.to_str().expect("text")]);
     }
     for node in &nodes {
-        eventually("a probe needs no token", || node.answers("/livez").then_some(()));
+        eventually("a probe needs no token", || node.responds_ok("/livez").then_some(()));
     }
-    Locked { nodes, files, _root: root, _turn: turn }
+    TokenProtectedCluster { nodes, files, _root: root, _turn: turn }
 }
 
-impl Locked {
-    fn command(&self, arguments: &[&str], token: Option<usize>) -> Output {
+impl TokenProtectedCluster {
+    fn run_cli(&self, arguments: &[&str], token: Option<usize>) -> Output {
         let mut command = Command::new(PROGRAM);
         command.env_clear().args(arguments);
         for node in &self.nodes {
@@ -47,40 +46,38 @@ impl Locked {
         command.output().expect("the program starts")
     }
 
-    fn init(&self, timeout: &str) -> Output {
+    fn run_init(&self, timeout: &str) -> Output {
         let peers: Vec<_> = self.nodes.iter().map(|node| node.peer.to_string()).collect();
         let mut init = vec!["cluster", "init", "--timeout", timeout, "--shards", "1"];
         peers.iter().for_each(|peer| init.extend(["--node", peer]));
-        self.command(&init, Some(0))
+        self.run_cli(&init, Some(0))
     }
 }
 
-fn text(bytes: &[u8]) -> String {
+fn lossy_text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
 #[test]
-fn a_cluster_with_a_token_answers_those_that_show_it() {
-    let cluster = start([TOKEN; 3]);
-    let done = cluster.init("30s");
+fn a_cluster_with_a_token_serves_only_callers_that_present_it() {
+    let cluster = start_with_tokens([TOKEN; 3]);
+    let done = cluster.run_init("30s");
     assert!(done.status.success(), "{done:?}");
-    eventually("the cluster is ready", || {
-        cluster.nodes.iter().all(|node| node.answers("/readyz")).then_some(())
-    });
-    assert!(cluster.command(&["put", "k", "v"], Some(1)).status.success());
+    eventually("the cluster is ready", || cluster.nodes.iter().all(|node| node.responds_ok("/readyz")).then_some(()));
+    assert!(cluster.run_cli(&["put", "k", "v"], Some(1)).status.success());
     let file = cluster.files[2].to_str().expect("text");
-    let got = cluster.command(&["get", "k", "--show-curl", "--token-file", file], None);
-    assert_eq!((got.status.code(), text(&got.stdout).trim_end()), (Some(0), "v"), "{got:?}");
-    let said = text(&got.stderr);
+    let got = cluster.run_cli(&["get", "k", "--show-curl", "--token-file", file], None);
+    assert_eq!((got.status.code(), lossy_text(&got.stdout).trim_end()), (Some(0), "v"), "{got:?}");
+    let said = lossy_text(&got.stderr);
     assert!(said.contains(&format!("$(cat {file})")) && !said.contains(TOKEN), "{said}");
     // The command that it shows does the same.
     let shown = said.lines().find(|line| line.starts_with("curl ")).expect("a command");
     let curled = Command::new("sh").args(["-c", shown]).output().expect("there is a shell");
-    assert!(text(&curled.stdout).ends_with("\r\n\r\nv"), "{curled:?}");
+    assert!(lossy_text(&curled.stdout).ends_with("\r\n\r\nv"), "{curled:?}");
 
-    let refused = cluster.command(&["get", "k"], None);
+    let refused = cluster.run_cli(&["get", "k"], None);
     assert_eq!(refused.status.code(), Some(5), "{refused:?}");
-    assert!(text(&refused.stderr).contains("--token-file"), "{refused:?}");
+    assert!(lossy_text(&refused.stderr).contains("--token-file"), "{refused:?}");
     // A node that requires a token is not down.
     for look in [
         &["cluster", "status"][..],
@@ -89,53 +86,47 @@ fn a_cluster_with_a_token_answers_those_that_show_it() {
         &["shard", "list"],
         &["list"],
     ] {
-        let refused = cluster.command(look, None);
+        let refused = cluster.run_cli(look, None);
         assert_eq!(refused.status.code(), Some(5), "{look:?}: {refused:?}");
-        assert!(
-            text(&refused.stderr).contains("requires a token, and none was sent"),
-            "{refused:?}"
-        );
+        assert!(lossy_text(&refused.stderr).contains("requires a token, and none was sent"), "{refused:?}");
     }
     std::fs::write(&cluster.files[0], OTHER).expect("a file");
-    assert_eq!(cluster.command(&["put", "k", "w"], Some(0)).status.code(), Some(5));
+    assert_eq!(cluster.run_cli(&["put", "k", "w"], Some(0)).status.code(), Some(5));
     for target in ["/v1/kv/k", "/v1/cluster", "/v1/routing", "/metrics", "/nothing"] {
-        let answer = cluster.nodes[0].client().send("GET", target, &[], b"").expect("an answer");
-        assert_eq!((answer.status, answer.code().as_str()), (401, "unauthorized"), "{target}");
-        assert_eq!(answer.header("www-authenticate"), Some("Bearer"));
+        let response = cluster.nodes[0].client().send("GET", target, &[], b"").expect("an answer");
+        assert_eq!((response.status, response.problem_code().as_str()), (401, "unauthorized"), "{target}");
+        assert_eq!(response.header("www-authenticate"), Some("Bearer"));
     }
 }
 
 #[test]
-fn nodes_with_another_token_are_refused_and_both_say_what_to_do() {
-    let cluster = start([TOKEN, TOKEN, OTHER]);
-    let failed = cluster.init("5s");
+fn nodes_with_different_tokens_refuse_each_other_with_advice() {
+    let cluster = start_with_tokens([TOKEN, TOKEN, OTHER]);
+    let failed = cluster.run_init("5s");
     assert_eq!(failed.status.code(), Some(6), "nothing is claimed yet: {failed:?}");
     let words = "start all nodes of the cluster with the same --token-file";
-    assert!(text(&failed.stderr).contains(words), "{failed:?}");
-    eventually("the acceptor says so", || cluster.nodes[2].said().contains(words).then_some(()));
-    assert!(!cluster.nodes.iter().any(|node| node.said().contains(TOKEN)));
+    assert!(lossy_text(&failed.stderr).contains(words), "{failed:?}");
+    eventually("the acceptor says so", || cluster.nodes[2].log_output().contains(words).then_some(()));
+    assert!(!cluster.nodes.iter().any(|node| node.log_output().contains(TOKEN)));
 }
 
 #[test]
-fn a_cluster_with_a_token_is_driven_with_it_and_not_without() {
-    let cluster = start([TOKEN; 3]);
-    let done = cluster.init("30s");
+fn jepsen_needs_the_token_of_a_protected_cluster() {
+    let cluster = start_with_tokens([TOKEN; 3]);
+    let done = cluster.run_init("30s");
     assert!(done.status.success(), "{done:?}");
-    eventually("the cluster is ready", || {
-        cluster.nodes.iter().all(|node| node.answers("/readyz")).then_some(())
-    });
+    eventually("the cluster is ready", || cluster.nodes.iter().all(|node| node.responds_ok("/readyz")).then_some(()));
     let root = tempfile::tempdir().expect("a temporary directory");
     let run = |name: &str, workload: &str, token: Option<usize>| {
         let dir = root.path().join(name);
         let dir = dir.to_str().expect("a plain name");
         let arguments = ["jepsen", "run", "--dir", dir, "--time", "3s", "--concurrency", "3"];
-        cluster.command(&[&arguments[..], &["--workload", workload]].concat(), token)
+        cluster.run_cli(&[&arguments[..], &["--workload", workload]].concat(), token)
     };
     for workload in ["set", "bank"] {
         let driven = run(workload, workload, Some(0));
         let results = std::fs::read(root.path().join(workload).join("results.json"));
-        let results: serde_json::Value =
-            serde_json::from_slice(&results.expect("it was judged")).expect("it is JSON");
+        let results: serde_json::Value = serde_json::from_slice(&results.expect("it was judged")).expect("it is JSON");
         let checkers = results["checkers"].as_array().expect("a list");
         for checker in [workload, "replicas", "certificate"] {
             let found = checkers.iter().find(|it| it["checker"] == checker);
@@ -146,82 +137,70 @@ fn a_cluster_with_a_token_is_driven_with_it_and_not_without() {
         assert!(!history.expect("it was written").contains("\"error\":\"400"));
     }
     // Nothing of them is left.
-    let listed = cluster.command(&["list", "-o", "json"], Some(0));
-    assert!(!text(&listed.stdout).contains("jepsen/"), "{listed:?}");
+    let listed = cluster.run_cli(&["list", "-o", "json"], Some(0));
+    assert!(!lossy_text(&listed.stdout).contains("jepsen/"), "{listed:?}");
     let refused = run("without", "set", None);
-    let said = text(&refused.stderr);
+    let said = lossy_text(&refused.stderr);
     assert!(refused.status.code() == Some(1) && said.contains("token"), "{refused:?}");
     std::fs::write(&cluster.files[0], "two words").expect("it can be written");
     let refused = run("malformed", "set", Some(0));
-    let said = text(&refused.stderr);
+    let said = lossy_text(&refused.stderr);
     assert!(refused.status.code() == Some(2) && said.contains("holds no token"), "{refused:?}");
 }
 
-impl Locked {
+impl TokenProtectedCluster {
     /// Runs a command with the token of a file, and returns all that it printed.
     #[track_caller]
-    fn exits(&self, code: i32, token: usize, words: &str) -> String {
-        let done = self.command(&words.split(' ').collect::<Vec<_>>(), Some(token));
+    fn assert_cli_exit(&self, code: i32, token: usize, words: &str) -> String {
+        let done = self.run_cli(&words.split(' ').collect::<Vec<_>>(), Some(token));
         assert_eq!(done.status.code(), Some(code), "{words}: {done:?}");
-        text(&done.stdout) + &text(&done.stderr)
+        lossy_text(&done.stdout) + &lossy_text(&done.stderr)
     }
 
     /// Returns the status and body of what a node answers `ada`, whose password is `open sesame`.
-    fn ask_as_ada(
-        &self,
-        node: usize,
-        method: &str,
-        target: &str,
-        body: &str,
-    ) -> Option<(u16, String)> {
-        let headers =
-            [("Authorization", "Basic YWRhOm9wZW4gc2VzYW1l"), ("Content-Type", "application/json")];
-        let answer =
-            self.nodes[node].client().send(method, target, &headers, body.as_bytes()).ok()?;
-        Some((answer.status, answer.text()))
+    fn request_as_ada(&self, node: usize, method: &str, target: &str, body: &str) -> Option<(u16, String)> {
+        let headers = [("Authorization", "Basic YWRhOm9wZW4gc2VzYW1l"), ("Content-Type", "application/json")];
+        let response = self.nodes[node].client().send(method, target, &headers, body.as_bytes()).ok()?;
+        Some((response.status, response.text()))
     }
 }
 
 #[test]
-fn users_hold_at_every_node_and_without_a_majority() {
-    let mut cluster = start([TOKEN; 3]);
-    assert!(cluster.init("30s").status.success());
-    cluster.exits(0, 0, "cluster wait --for healthy --timeout 30s");
+fn users_can_log_in_at_every_node_and_without_a_majority() {
+    let mut cluster = start_with_tokens([TOKEN; 3]);
+    assert!(cluster.run_init("30s").status.success());
+    cluster.assert_cli_exit(0, 0, "cluster wait --for healthy --timeout 30s");
     let [password, audit] = ["password", "audit"].map(|name| cluster.files[0].with_file_name(name));
     std::fs::write(&password, "\u{feff}open sesame\r\n").expect("a new file");
-    cluster.exits(0, 0, "role set shop --write shop/ --timeout 30s");
-    let set = format!(
-        "user set ada --role shop --timeout 30s --show-curl --password-file {}",
-        password.display()
-    );
-    let mut said = cluster.exits(0, 0, &set);
-    let token = cluster.exits(0, 0, "-q token create ada laptop --ttl 90d --timeout 30s");
+    cluster.assert_cli_exit(0, 0, "role set shop --write shop/ --timeout 30s");
+    let set = format!("user set ada --role shop --timeout 30s --show-curl --password-file {}", password.display());
+    let mut said = cluster.assert_cli_exit(0, 0, &set);
+    let token = cluster.assert_cli_exit(0, 0, "-q token create ada laptop --ttl 90d --timeout 30s");
     std::fs::write(&cluster.files[1], &token).expect("a file");
-    assert!(cluster.exits(9, 0, "role delete shop").contains("the user ada still has the role"));
-    cluster.exits(0, 0, "put private hidden-value --timeout 30s");
+    assert!(cluster.assert_cli_exit(9, 0, "role delete shop").contains("the user ada still has the role"));
+    cluster.assert_cli_exit(0, 0, "put private hidden-value --timeout 30s");
 
     // Two of them forward the script, and the rights with it.
     let script = r#"["EVAL", "return redis.call('GET', 'private')", 0]"#;
     for node in 0..3 {
-        let (_, answer) = eventually("the script runs", || {
-            let answer = cluster.ask_as_ada(node, "POST", "/v1/command", script);
-            answer.filter(|(status, _)| matches!(status, 200 | 409))
+        let (_, response) = eventually("the script runs", || {
+            let response = cluster.request_as_ada(node, "POST", "/v1/command", script);
+            response.filter(|(status, _)| matches!(status, 200 | 409))
         });
-        assert!(answer.contains("NOPERM"), "{answer}");
+        assert!(response.contains("NOPERM"), "{response}");
     }
-    cluster.exits(0, 1, "put shop/cart full --timeout 30s");
-    said += &cluster.exits(5, 1, "get private");
-    said += &cluster.exits(5, 1, "role set shop --admin");
-    let change =
-        r#""event":"change","user":"default","source":"127.0.0.1","action":"PUT /v1/roles/shop"#;
-    assert!(cluster.nodes.iter().any(|node| node.said().contains(change)));
-    said.extend(cluster.nodes.iter().map(Process::said));
+    cluster.assert_cli_exit(0, 1, "put shop/cart full --timeout 30s");
+    said += &cluster.assert_cli_exit(5, 1, "get private");
+    said += &cluster.assert_cli_exit(5, 1, "role set shop --admin");
+    let change = r#""event":"change","user":"default","source":"127.0.0.1","action":"PUT /v1/roles/shop"#;
+    assert!(cluster.nodes.iter().any(|node| node.log_output().contains(change)));
+    said.extend(cluster.nodes.iter().map(NodeProcess::log_output));
 
-    cluster.nodes.iter_mut().for_each(Process::kill);
+    cluster.nodes.iter_mut().for_each(NodeProcess::kill);
     let [file, log] = [&cluster.files[0], &audit].map(|it| it.to_str().expect("text"));
-    cluster.nodes[0].start_with(&["--token-file", file, "--audit-log", log]);
+    cluster.nodes[0].start_with_flags(&["--token-file", file, "--audit-log", log]);
     eventually("a node that is alone knows her", || {
-        cluster.ask_as_ada(0, "GET", "/v1/kv/private", "").filter(|(status, _)| *status == 403)
+        cluster.request_as_ada(0, "GET", "/v1/kv/private", "").filter(|(status, _)| *status == 403)
     });
     let line: serde_json::Value = eventually("the refusal is written", || {
         let lines = std::fs::read_to_string(&audit).ok()?;

@@ -5,29 +5,26 @@ use std::process::{Command, Output};
 
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, SMALL, STEADY};
-use crate::load::{Load, Plan};
+use crate::harness::{ProcessCluster, SMALL, STEADY};
+use crate::load::{BackgroundLoad, LoadPlan};
 use crate::process::PROGRAM;
-use crate::{eventually, seed};
+use crate::{eventually, test_seed};
 
-fn command(cluster: &Cluster, arguments: &[&str]) -> Output {
-    let endpoints = cluster
-        .nodes
-        .iter()
-        .flat_map(|node| ["--endpoint".to_owned(), format!("http://{}", node.http)]);
+fn run_cli(cluster: &ProcessCluster, arguments: &[&str]) -> Output {
+    let endpoints = cluster.nodes.iter().flat_map(|node| ["--endpoint".to_owned(), format!("http://{}", node.http)]);
     let output = Command::new(PROGRAM).env_clear().args(arguments).args(endpoints).output();
     output.expect("the program starts")
 }
 
 #[track_caller]
-fn done(cluster: &Cluster, arguments: &[&str]) -> String {
-    let output = command(cluster, arguments);
+fn run_cli_ok(cluster: &ProcessCluster, arguments: &[&str]) -> String {
+    let output = run_cli(cluster, arguments);
     assert!(output.status.success(), "{arguments:?}: {output:?}");
     String::from_utf8(output.stdout).expect("text")
 }
 
 /// Returns the names of the samples of an exposition.
-fn series(metrics: &str) -> BTreeSet<&str> {
+fn sample_names(metrics: &str) -> BTreeSet<&str> {
     let samples = metrics.lines().filter(|line| !line.starts_with('#'));
     samples.filter_map(|line| line.split(['{', ' ']).next()).collect()
 }
@@ -49,7 +46,7 @@ fn check_openmetrics(metrics: &str) {
         };
         let mut names: BTreeSet<_> = suffixes.iter().map(|end| format!("{name}{end}")).collect();
         let (_help, rest) = family.split_once('\n').expect("lines end");
-        assert!(series(rest).iter().all(|it| names.contains(*it)), "{family}");
+        assert!(sample_names(rest).iter().all(|it| names.contains(*it)), "{family}");
         assert!(!rest.contains("# EOF"), "{family}");
         names.insert(name.to_owned());
         assert!(names.into_iter().all(|it| reserved.insert(it)), "{name} clashes");
@@ -58,13 +55,13 @@ fn check_openmetrics(metrics: &str) {
 }
 
 #[test]
-fn probes_and_metrics_tell_what_is() {
-    let cluster = Cluster::found(STEADY);
+fn probes_and_metrics_reflect_the_cluster_state() {
+    let cluster = ProcessCluster::bootstrap(STEADY);
     cluster.put(0, "k", b"v");
-    cluster.check_equal();
-    let leader = cluster.leader();
+    cluster.assert_replicas_equal();
+    let leader = cluster.wait_for_leader();
     for (index, node) in cluster.nodes.iter().enumerate() {
-        assert!(node.answers("/livez") && node.answers("/readyz"));
+        assert!(node.responds_ok("/livez") && node.responds_ok("/readyz"));
         assert_eq!(node.metric("steadfast_shard_leads{shard=\"1\"}"), u64::from(index == leader));
         assert_eq!(node.metric("steadfast_shard_keys{shard=\"1\"}"), 1);
         assert!(0 < node.metric("steadfast_log_syncs_total"));
@@ -79,7 +76,7 @@ fn probes_and_metrics_tell_what_is() {
         assert!(plain.text().contains("# TYPE steadfast_shard_mutations_total counter\n"));
         for metrics in ["application/openmetrics-text", "*/*"].map(|it| accepts(it).text()) {
             check_openmetrics(&metrics);
-            assert_eq!(series(&metrics), series(&plain.text()));
+            assert_eq!(sample_names(&metrics), sample_names(&plain.text()));
         }
         let kinds = ["counter", "gauge", "histogram"];
         for line in accepts("*/*").text().lines().filter(|line| line.starts_with("# TYPE")) {
@@ -91,30 +88,30 @@ fn probes_and_metrics_tell_what_is() {
 
 #[test]
 fn replicas_are_equal_after_load() {
-    let cluster = Cluster::found(STEADY);
-    let load = Load::start(&cluster, seed(), Plan::default());
-    load.wait_for(500);
+    let cluster = ProcessCluster::bootstrap(STEADY);
+    let load = BackgroundLoad::start(&cluster, test_seed(), LoadPlan::default());
+    load.wait_for_writes(500);
     let outcome = load.finish(&cluster);
     assert!(outcome.failures.is_empty(), "nothing happened, so nothing fails: {outcome:?}");
     assert!(0 < outcome.acknowledged && 0 < outcome.reads);
-    cluster.check_equal();
+    cluster.assert_replicas_equal();
 }
 
 #[test]
-fn a_leader_without_a_majority_lives_and_says_that_it_is_not_ready() {
-    let cluster = Cluster::found(SMALL);
-    let leader = cluster.leader();
-    alone(cluster, leader);
+fn a_leader_without_a_majority_is_live_but_not_ready() {
+    let cluster = ProcessCluster::bootstrap(SMALL);
+    let leader = cluster.wait_for_leader();
+    check_live_but_not_ready(cluster, leader);
 }
 
 #[test]
-fn a_follower_without_a_majority_lives_and_says_that_it_is_not_ready() {
-    let cluster = Cluster::found(SMALL);
+fn a_follower_without_a_majority_is_live_but_not_ready() {
+    let cluster = ProcessCluster::bootstrap(SMALL);
     let [follower, _] = cluster.followers();
-    alone(cluster, follower);
+    check_live_but_not_ready(cluster, follower);
 }
 
-fn alone(mut cluster: Cluster, alone: usize) {
+fn check_live_but_not_ready(mut cluster: ProcessCluster, alone: usize) {
     // Nodes report what the others will remember of them once a second.
     eventually("each has heard of all replicas", || {
         let mut client = cluster.nodes[alone].client();
@@ -126,14 +123,14 @@ fn alone(mut cluster: Cluster, alone: usize) {
     cluster.nodes[(alone + 1) % 3].kill();
     cluster.nodes[(alone + 2) % 3].kill();
     let node = &cluster.nodes[alone];
-    eventually("the node knows", || (!node.answers("/readyz")).then_some(()));
-    assert!(node.answers("/livez"));
-    let view = cluster.view(alone).expect("it answers");
+    eventually("the node knows", || (!node.responds_ok("/readyz")).then_some(()));
+    assert!(node.responds_ok("/livez"));
+    let view = cluster.cluster_view(alone).expect("it answers");
     assert!(view["unready"].is_string(), "{view}");
-    let output = command(&cluster, &["cluster", "status"]);
+    let output = run_cli(&cluster, &["cluster", "status"]);
     assert_eq!(output.status.code(), Some(10), "{output:?}");
     // It knows what the others last reported, and that it leads nothing any more.
-    let list = || serde_json::from_str::<Value>(&done(&cluster, &["node", "list", "-o", "json"]));
+    let list = || serde_json::from_str::<Value>(&run_cli_ok(&cluster, &["node", "list", "-o", "json"]));
     eventually("it says how the nodes are", || {
         let list = list().expect("JSON");
         let me = u64::try_from(alone + 1).expect("few");
@@ -143,11 +140,7 @@ fn alone(mut cluster: Cluster, alone: usize) {
         let well = nodes.iter().all(|node| {
             let mine = node["id"] == me;
             let version = env!("CARGO_PKG_VERSION");
-            assert_eq!(
-                (&node["replicas"], &node["version"]),
-                (&json!(2), &json!(version)),
-                "{list}"
-            );
+            assert_eq!((&node["replicas"], &node["version"]), (&json!(2), &json!(version)), "{list}");
             assert!(node["disk_free_bytes"].is_u64() && node["state"] == "active", "{list}");
             let reached = node["unreachable"].is_null();
             mine == reached && node["leads"] == if mine { json!(0) } else { Value::Null }
@@ -158,32 +151,25 @@ fn alone(mut cluster: Cluster, alone: usize) {
 
 /// What operators are told: by logs, and by commands that reach one node alone, as from behind a router.
 #[test]
-fn what_concerns_operators_is_said_once_and_alike_everywhere() {
-    let mut cluster = Cluster::found(SMALL);
+fn operator_warnings_appear_once_and_agree_across_nodes() {
+    let mut cluster = ProcessCluster::bootstrap(SMALL);
     for node in &cluster.nodes {
-        let said = node.said();
-        assert!(
-            said.contains("belongs to no cluster yet") && said.contains("cluster init"),
-            "{said}"
-        );
+        let said = node.log_output();
+        assert!(said.contains("belongs to no cluster yet") && said.contains("cluster init"), "{said}");
         let is_warning = |line: &str| line.contains(" WARN ") && !line.contains("unoptimised");
         assert!(!said.lines().any(is_warning), "nothing is wrong: {said}");
     }
     for node in &mut cluster.nodes[1..] {
         node.stop();
         // Nobody listens there.
-        node.start_with(&["--advertise-http", "127.0.0.1:1"]);
+        node.start_with_flags(&["--advertise-http", "127.0.0.1:1"]);
     }
     cluster.wait_ready();
     let first = format!("http://{}", cluster.nodes[0].http);
     let ask = |arguments: &[&str]| {
         let mut asked = Command::new(PROGRAM);
-        let output = asked
-            .env_clear()
-            .args(arguments)
-            .args(["--endpoint", &first])
-            .output()
-            .expect("the program starts");
+        let output =
+            asked.env_clear().args(arguments).args(["--endpoint", &first]).output().expect("the program starts");
         String::from_utf8(output.stdout).expect("text")
     };
     let healthy = "healthy: 3/3 nodes, 2/2 shards led, can lose 1 more node";
@@ -191,37 +177,32 @@ fn what_concerns_operators_is_said_once_and_alike_everywhere() {
     assert!(ask(&["cluster", "wait", "--for", "healthy"]).starts_with(healthy));
 
     cluster.nodes[2].kill();
-    let row = |text: &str| {
-        text.lines().find(|line| line.trim_start().starts_with("n3")).map(str::to_owned)
-    };
+    let row = |text: &str| text.lines().find(|line| line.trim_start().starts_with("n3")).map(str::to_owned);
     for (command, down) in [
         (&["cluster", "status"][..], " down"),
         (&["cluster", "topology"], " ?  ?"),
         (&["node", "list"], " down "),
         (&["shard", "show", "1"], " down "),
     ] {
-        eventually(&format!("{command:?} shows {down:?}"), || {
-            row(&ask(command)).filter(|row| row.contains(down))
-        });
+        eventually(&format!("{command:?} shows {down:?}"), || row(&ask(command)).filter(|row| row.contains(down)));
     }
-    let count = |what: &str| cluster.nodes[0].said().matches(what).count();
+    let count = |what: &str| cluster.nodes[0].log_output().matches(what).count();
     eventually("its loss is said", || (count("a node is unreachable") == 1).then_some(()));
     cluster.nodes[2].start();
-    let count = |what: &str| cluster.nodes[0].said().matches(what).count();
+    let count = |what: &str| cluster.nodes[0].log_output().matches(what).count();
     eventually("its return is said", || (count("a node is back") == 1).then_some(()));
     assert_eq!(count("a node is unreachable"), 1);
 }
 
 #[test]
-fn errors_of_commands_advise_commands() {
-    let mut cluster = Cluster::found(SMALL);
-    let advises = |cluster: &Cluster, arguments: &[&str], code: i32, advice: &str| {
-        let output = command(cluster, arguments);
+fn cli_errors_suggest_cli_commands() {
+    let mut cluster = ProcessCluster::bootstrap(SMALL);
+    let advises = |cluster: &ProcessCluster, arguments: &[&str], code: i32, advice: &str| {
+        let output = run_cli(cluster, arguments);
         let said = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(code), "{arguments:?}: {said}");
         assert!(said.contains(advice), "{arguments:?}: no {advice:?} in {said}");
-        let route =
-            ["/v1/", "GET ", "POST ", "application/json"].iter().find(|it| said.contains(**it));
+        let route = ["/v1/", "GET ", "POST ", "application/json"].iter().find(|it| said.contains(**it));
         assert_eq!(route, None, "{arguments:?}: {said}");
     };
     let long = "k".repeat(1_025);
@@ -235,48 +216,48 @@ fn errors_of_commands_advise_commands() {
 }
 
 #[test]
-fn founding_with_a_node_down_changes_nothing_and_says_so() {
-    let mut cluster = Cluster::start(SMALL);
-    let peers = cluster.peers();
+fn bootstrap_with_a_node_down_fails_and_changes_nothing() {
+    let mut cluster = ProcessCluster::start(SMALL);
+    let peers = cluster.peer_addresses();
     let init = ["cluster", "init", "--node", &peers[0], "--node", &peers[1], "--node", &peers[2]];
     cluster.nodes[2].kill();
-    let refused = command(&cluster, &init);
+    let refused = run_cli(&cluster, &init);
     let said = String::from_utf8_lossy(&refused.stderr);
     assert_eq!(refused.status.code(), Some(6), "{said}");
     assert!(said.contains("nothing was changed") && !said.contains("unknown"), "{said}");
     cluster.nodes[2].start();
-    eventually("it lives", || cluster.nodes[2].answers("/livez").then_some(()));
-    done(&cluster, &init);
+    eventually("it lives", || cluster.nodes[2].responds_ok("/livez").then_some(()));
+    run_cli_ok(&cluster, &init);
 }
 
 #[test]
-fn commands_work_and_exit_as_promised() {
-    let mut cluster = Cluster::start(SMALL);
-    let peers = cluster.peers();
+fn cli_commands_work_and_return_documented_exit_codes() {
+    let mut cluster = ProcessCluster::start(SMALL);
+    let peers = cluster.peer_addresses();
     let mut init = vec!["cluster", "init", "--shards", "1"];
     for peer in &peers {
         init.extend(["--node", peer]);
     }
-    done(&cluster, &init);
+    run_cli_ok(&cluster, &init);
     cluster.wait_ready();
-    done(&cluster, &init);
-    done(&cluster, &["put", "greeting", "hello"]);
-    assert_eq!(done(&cluster, &["get", "greeting"]).trim_end(), "hello");
-    let status = done(&cluster, &["cluster", "status"]);
+    run_cli_ok(&cluster, &init);
+    run_cli_ok(&cluster, &["put", "greeting", "hello"]);
+    assert_eq!(run_cli_ok(&cluster, &["get", "greeting"]).trim_end(), "hello");
+    let status = run_cli_ok(&cluster, &["cluster", "status"]);
     assert!(status.starts_with("healthy: 3/3 nodes"), "{status}");
-    let code = |arguments: &[&str]| command(&cluster, arguments).status.code();
-    let absent = command(&cluster, &["-o", "raw", "get", "nothing"]);
+    let code = |arguments: &[&str]| run_cli(&cluster, arguments).status.code();
+    let absent = run_cli(&cluster, &["-o", "raw", "get", "nothing"]);
     assert_eq!((absent.status.code(), &*absent.stdout), (Some(3), &b""[..]));
     assert_eq!(code(&["put", "greeting", "again", "--if-absent"]), Some(4));
     assert_eq!(code(&["put", "greeting", "x", "--ttl", "soon"]), Some(2));
-    done(&cluster, &["del", "greeting"]);
+    run_cli_ok(&cluster, &["del", "greeting"]);
     assert_eq!(code(&["get", "greeting"]), Some(3));
-    let leader = cluster.leader();
+    let leader = cluster.wait_for_leader();
     cluster.nodes[leader].kill();
     // Otherwise the command's write could be forwarded to the dead leader, with an unknown outcome.
     cluster.put((leader + 1) % 3, "led", b"again");
-    done(&cluster, &["put", "after", "death"]);
-    assert_eq!(done(&cluster, &["get", "after"]).trim_end(), "death");
-    cluster.nodes.iter_mut().for_each(crate::process::Process::kill);
-    assert_eq!(command(&cluster, &["get", "after"]).status.code(), Some(6));
+    run_cli_ok(&cluster, &["put", "after", "death"]);
+    assert_eq!(run_cli_ok(&cluster, &["get", "after"]).trim_end(), "death");
+    cluster.nodes.iter_mut().for_each(crate::process::NodeProcess::kill);
+    assert_eq!(run_cli(&cluster, &["get", "after"]).status.code(), Some(6));
 }

@@ -1,12 +1,12 @@
 //! Rules for documents: links resolve, the tests they name exist, and the book has them all.
 
-use super::bite::bites;
+use super::bite::assert_rule_catches;
 use super::*;
 
 const MANUAL_WORDS_MAX: usize = 24_000;
 
 /// The links of a document to others and to itself: path from the root, and heading.
-fn linked(document: &Source) -> Vec<(String, &str)> {
+fn parse_links(document: &RepoFile) -> Vec<(String, &str)> {
     let folder = document.path.rsplit_once('/').map_or("", |(folder, _)| folder);
     let targets = document.text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
     let targets = targets.filter(|target| !target.contains("://"));
@@ -27,18 +27,17 @@ fn linked(document: &Source) -> Vec<(String, &str)> {
 }
 
 /// A document's links resolve: to a file, according to `exists`, and to a heading of it, if it is one of `documents`.
-fn links(document: &Source, documents: &[Source], exists: impl Fn(&str) -> bool) -> Vec<String> {
+fn find_broken_links(document: &RepoFile, documents: &[RepoFile], exists: impl Fn(&str) -> bool) -> Vec<String> {
     let leads = |(path, heading): &(String, &str)| {
         let other = documents.iter().find(|other| other.path == *path);
         exists(path) && (heading.is_empty() || other.is_none_or(|it| has_heading(it, heading)))
     };
-    let dead = linked(document).into_iter().filter(|link| !leads(link));
-    dead.map(|(path, heading)| format!("{}: {path}#{heading} is not there", document.path))
-        .collect()
+    let dead = parse_links(document).into_iter().filter(|link| !leads(link));
+    dead.map(|(path, heading)| format!("{}: {path}#{heading} is not there", document.path)).collect()
 }
 
 /// Whether a document has a heading that links find by this name.
-fn has_heading(document: &Source, name: &str) -> bool {
+fn has_heading(document: &RepoFile, name: &str) -> bool {
     let named = |heading: &str| -> String {
         let heading = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
         heading.chars().filter(|c| *c == '-' || *c == '_' || c.is_alphanumeric()).collect()
@@ -48,49 +47,51 @@ fn has_heading(document: &Source, name: &str) -> bool {
 }
 
 /// The pages of the book link only to each other. The published book has no other files, so they name those by path.
-fn book_links(document: &Source) -> Vec<String> {
+fn find_links_outside_book(document: &RepoFile) -> Vec<String> {
     if !document.path.starts_with("docs/") {
         return Vec::new();
     }
-    let outside = linked(document).into_iter().filter(|(path, _)| !path.starts_with("docs/"));
-    outside
-        .map(|(path, _)| format!("{}: {path} is not in the book: name its path", document.path))
-        .collect()
+    let outside = parse_links(document).into_iter().filter(|(path, _)| !path.starts_with("docs/"));
+    outside.map(|(path, _)| format!("{}: {path} is not in the book: name its path", document.path)).collect()
 }
 
 /// The tests that a document names exist. It names one as `` test `name` ``, with or without the
 /// modules that lead to it.
-fn named_tests(document: &Source, exists: impl Fn(&str) -> bool) -> Vec<String> {
+fn find_missing_named_tests(document: &RepoFile, exists: impl Fn(&str) -> bool) -> Vec<String> {
     let named = document.text.split("test `").skip(1).filter_map(|rest| rest.split('`').next());
     let missing = named.filter(|path| !exists(path.rsplit("::").next().unwrap_or_default()));
     missing.map(|name| format!("{}: there is no test {name}", document.path)).collect()
 }
 
 #[test]
-fn documents_point_at_what_exists() {
-    let code = sources(".rs");
+fn document_links_and_test_names_resolve() {
+    let code = files_with_suffix(".rs");
     let defines = |name: &str| code.iter().any(|file| file.text.contains(&format!("fn {name}(")));
-    let exists = |path: &str| root().join(path.trim_start_matches('/')).exists();
-    let documents = sources(".md");
-    check(documents.iter().flat_map(|one| {
-        [links(one, &documents, exists), book_links(one), named_tests(one, defines)].concat()
+    let exists = |path: &str| repo_root().join(path.trim_start_matches('/')).exists();
+    let documents = files_with_suffix(".md");
+    assert_no_violations(documents.iter().flat_map(|one| {
+        [
+            find_broken_links(one, &documents, exists),
+            find_links_outside_book(one),
+            find_missing_named_tests(one, defines),
+        ]
+        .concat()
     }));
 }
 
-/// The book has every document in `docs/`.
 #[test]
 fn every_document_is_in_the_book() {
-    let summary = read(&root().join("docs/SUMMARY.md")).text;
-    let documents = sources(".md");
+    let summary = read_repo_file(&repo_root().join("docs/SUMMARY.md")).text;
+    let documents = files_with_suffix(".md");
     let paths = documents.iter().filter_map(|one| one.path.strip_prefix("docs/"));
     let lacks = |path: &&str| *path != "SUMMARY.md" && !summary.contains(&format!("]({path})"));
-    check(paths.filter(lacks).map(|path| format!("docs/SUMMARY.md lacks {path}")));
+    assert_no_violations(paths.filter(lacks).map(|path| format!("docs/SUMMARY.md lacks {path}")));
 }
 
 /// The manual stays short enough to read. `docs/reference/` is for look-up, and does not count.
 #[test]
 fn the_manual_is_within_its_word_limit() {
-    let documents = sources(".md");
+    let documents = files_with_suffix(".md");
     let manual = documents.iter().filter(|one| !one.path.starts_with("docs/reference/"));
     let words: usize = manual.map(|one| one.text.split_whitespace().count()).sum();
     assert!(words <= MANUAL_WORDS_MAX, "the manual has {words} words");
@@ -98,15 +99,10 @@ fn the_manual_is_within_its_word_limit() {
 
 /// The image that `deploy/` and the manual name is of this release.
 #[test]
-fn images_are_of_this_release() {
-    let files = [
-        "deploy/Dockerfile",
-        "deploy/compose.yaml",
-        "deploy/kubernetes.yaml",
-        "docs/kubernetes.md",
-    ];
-    check(files.iter().flat_map(|path| {
-        let text = read(&root().join(path)).text;
+fn docker_image_tags_match_this_release() {
+    let files = ["deploy/Dockerfile", "deploy/compose.yaml", "deploy/kubernetes.yaml", "docs/kubernetes.md"];
+    assert_no_violations(files.iter().flat_map(|path| {
+        let text = read_repo_file(&repo_root().join(path)).text;
         let named: Vec<_> = text.split("steadfast:").skip(1).map(str::to_owned).collect();
         assert!(!named.is_empty(), "{path} names no image");
         let is_old = |rest: &String| !rest.starts_with(env!("CARGO_PKG_VERSION"));
@@ -115,15 +111,15 @@ fn images_are_of_this_release() {
 }
 
 #[test]
-fn documents_bite() {
+fn document_rules_catch_violations() {
     let exists = |path: &str| path == "docs/http.md" || path == "docs/formats.md";
-    let http = [Source::new("docs/http.md", "# H\n## The `y`, of 2")];
-    let rule = |document: &Source| links(document, &http, exists);
+    let http = [RepoFile::new("docs/http.md", "# H\n## The `y`, of 2")];
+    let rule = |document: &RepoFile| find_broken_links(document, &http, exists);
     let good = "[x](http.md#the-y-of-2), [y](../docs/http.md#h), [y](#z), [z](https://a.b)";
-    bites(rule, "docs/formats.md", "[x](no.md#y)", good);
-    bites(rule, "docs/formats.md", "[x](http.md#the-x)", good);
-    bites(book_links, "docs/formats.md", "[x](../README.md)", "[x](http.md), [y](#z)");
-    assert_eq!(book_links(&Source::new("README.md", "[x](LICENSE)")), [""; 0]);
-    let rule = |document: &Source| named_tests(document, |name| name == "layers_bite");
-    bites(rule, "docs/formats.md", "test `none`", "test `bite::layers_bite`, `none`");
+    assert_rule_catches(rule, "docs/formats.md", "[x](no.md#y)", good);
+    assert_rule_catches(rule, "docs/formats.md", "[x](http.md#the-x)", good);
+    assert_rule_catches(find_links_outside_book, "docs/formats.md", "[x](../README.md)", "[x](http.md), [y](#z)");
+    assert_eq!(find_links_outside_book(&RepoFile::new("README.md", "[x](LICENSE)")), [""; 0]);
+    let rule = |document: &RepoFile| find_missing_named_tests(document, |name| name == "layers_bite");
+    assert_rule_catches(rule, "docs/formats.md", "test `none`", "test `bite::layers_bite`, `none`");
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Source, check, is_word, sources};
+use super::{RepoFile, assert_no_violations, files_with_suffix, is_identifier_char};
 
 /// The top-level modules of a crate, from the bottom up. Each may use only those before it.
 const LAYERS: &[(&str, &str)] = &[
@@ -14,7 +14,7 @@ const LAYERS: &[(&str, &str)] = &[
 type ItemPath<'a> = Vec<&'a str>;
 
 /// Returns the module that a file is, if it is product code of a library or program.
-fn module_of(source: &Source) -> Option<ItemPath<'_>> {
+fn module_path_of(source: &RepoFile) -> Option<ItemPath<'_>> {
     let (folder, rest) = source.path.split_at(source.path.find("src/")? + "src/".len());
     let names = rest.trim_end_matches(".rs").split('/');
     let names = names.filter(|name| !matches!(*name, "mod" | "lib" | "main"));
@@ -22,8 +22,8 @@ fn module_of(source: &Source) -> Option<ItemPath<'_>> {
 }
 
 /// Returns all paths in a file that begin with `crate` or `super`, with braces expanded.
-fn used_paths<'a>(source: &'a Source, module: &ItemPath<'a>) -> Vec<ItemPath<'a>> {
-    let words = source.code().flat_map(|(_, line)| tokens(line));
+fn used_paths<'a>(source: &'a RepoFile, module: &ItemPath<'a>) -> Vec<ItemPath<'a>> {
+    let words = source.code_lines().flat_map(|(_, line)| tokenize(line));
     let (mut paths, mut path, mut prefixes) = (Vec::new(), Vec::new(), Vec::new());
     let mut continues = false;
     for token in words {
@@ -31,7 +31,7 @@ fn used_paths<'a>(source: &'a Source, module: &ItemPath<'a>) -> Vec<ItemPath<'a>
             "::" => continues = !path.is_empty(),
             "{" if continues => prefixes.push(path.clone()),
             "super" if continues => drop(path.pop()),
-            name if continues && name.starts_with(is_word) => {
+            name if continues && name.starts_with(is_identifier_char) => {
                 path.push(name);
                 continues = false;
             }
@@ -54,19 +54,19 @@ fn used_paths<'a>(source: &'a Source, module: &ItemPath<'a>) -> Vec<ItemPath<'a>
 }
 
 /// Splits a line into words, `::` and other signs.
-fn tokens(mut line: &str) -> impl Iterator<Item = &str> {
+fn tokenize(mut line: &str) -> impl Iterator<Item = &str> {
     std::iter::from_fn(move || {
         line = line.trim_start();
         let sign = if line.starts_with("::") { 2 } else { line.chars().next()?.len_utf8() };
-        let word = line.find(|c| !is_word(c)).unwrap_or(line.len());
+        let word = line.find(|c| !is_identifier_char(c)).unwrap_or(line.len());
         let token;
         (token, line) = line.split_at(word.max(sign));
         Some(token)
     })
 }
 
-fn layer_violations(source: &Source) -> Vec<String> {
-    let Some(module) = module_of(source).filter(|it| 1 < it.len()) else { return Vec::new() };
+fn layer_violations(source: &RepoFile) -> Vec<String> {
+    let Some(module) = module_path_of(source).filter(|it| 1 < it.len()) else { return Vec::new() };
     let Some((_, layers)) = LAYERS.iter().find(|(folder, _)| *folder == module[0]) else {
         return Vec::new();
     };
@@ -79,9 +79,8 @@ fn layer_violations(source: &Source) -> Vec<String> {
 }
 
 /// Returns the files that are in a circle. A module and its own submodules may use each other.
-fn files_in_circles(sources: &[Source]) -> Vec<String> {
-    let files: BTreeMap<_, _> =
-        sources.iter().filter_map(|it| Some((module_of(it)?, it))).collect();
+fn files_in_import_cycles(sources: &[RepoFile]) -> Vec<String> {
+    let files: BTreeMap<_, _> = sources.iter().filter_map(|it| Some((module_path_of(it)?, it))).collect();
     let mut uses: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (module, source) in &files {
         for path in used_paths(source, module) {
@@ -107,17 +106,17 @@ fn files_in_circles(sources: &[Source]) -> Vec<String> {
 
 #[test]
 fn modules_use_only_lower_layers() {
-    check(sources(".rs").iter().flat_map(layer_violations));
+    assert_no_violations(files_with_suffix(".rs").iter().flat_map(layer_violations));
 }
 
 #[test]
-fn no_files_import_each_other_in_a_circle() {
-    check(files_in_circles(&sources(".rs")));
+fn there_are_no_import_cycles() {
+    assert_no_violations(files_in_import_cycles(&files_with_suffix(".rs")));
 }
 
 #[test]
 fn use_of_a_higher_layer_is_reported() {
-    let count = |path, text| layer_violations(&Source::new(path, text)).len();
+    let count = |path, text| layer_violations(&RepoFile::new(path, text)).len();
     assert_eq!(count("raft/src/wal/mod.rs", "use crate::{sys, replica::Shard};"), 1);
     assert_eq!(count("raft/src/wal/tail.rs", "let x = super::super::node::new();"), 1);
     assert_eq!(count("raft/src/wal/mod.rs", "use crate::sys::disk; // crate::node"), 0);
@@ -126,11 +125,11 @@ fn use_of_a_higher_layer_is_reported() {
 }
 
 #[test]
-fn a_circle_of_imports_is_reported() {
+fn an_import_cycle_is_reported() {
     let count = |texts: [&str; 3]| {
         let paths = ["src/x/a.rs", "src/x/b/mod.rs", "src/x/c.rs"];
-        let sources = paths.iter().zip(texts).map(|(path, text)| Source::new(path, text));
-        files_in_circles(&sources.collect::<Vec<_>>()).len()
+        let sources = paths.iter().zip(texts).map(|(path, text)| RepoFile::new(path, text));
+        files_in_import_cycles(&sources.collect::<Vec<_>>()).len()
     };
     assert_eq!(count(["use super::b::X;", "use super::{Y, c, a::{self, Z}};", ""]), 2);
     assert_eq!(count(["crate::x::b::f()", "use super::c;", "use super::a;"]), 3);

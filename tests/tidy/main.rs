@@ -53,14 +53,13 @@ const CRATE_EDGES: &[(&str, &str)] = &[
     ("steadfast-state", "codec rdb"),
 ];
 
-/// A file of the repository.
-struct Source {
+struct RepoFile {
     /// From the root of the repository, with `/`.
     path: String,
     text: String,
 }
 
-impl Source {
+impl RepoFile {
     fn new(path: &str, text: &str) -> Self {
         Self { path: path.to_owned(), text: text.to_owned() }
     }
@@ -70,8 +69,7 @@ impl Source {
         parts.any(|part| part == "tests" || part == "tests.rs")
     }
 
-    /// The text that is not tests.
-    fn product(&self) -> &str {
+    fn non_test_text(&self) -> &str {
         if self.is_test() {
             return "";
         }
@@ -79,23 +77,21 @@ impl Source {
     }
 
     /// The lines of the product, numbered, without their comments.
-    fn code(&self) -> impl Iterator<Item = (usize, &str)> {
-        let lines = self.product().lines().enumerate();
+    fn code_lines(&self) -> impl Iterator<Item = (usize, &str)> {
+        let lines = self.non_test_text().lines().enumerate();
         lines.map(|(i, line)| (i + 1, line.split("//").next().unwrap_or_default()))
     }
 }
 
 /// A type's name says what it is without its module. Two may share one, such as a type and its form on the wire.
-fn shared_type_names(sources: &[Source]) -> Vec<String> {
+fn shared_type_names(sources: &[RepoFile]) -> Vec<String> {
     let mut files: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for source in sources {
         // An associated type is indented, and has its name from its trait.
         for line in source.text.lines().filter(|line| !line.contains("  type ")) {
             let mut words = line.trim().split(' ').skip_while(|word| word.starts_with("pub"));
-            if let (Some("struct" | "enum" | "trait" | "type"), Some(rest)) =
-                (words.next(), words.next())
-            {
-                let name = rest.split(|c| !is_word(c)).next().unwrap_or_default();
+            if let (Some("struct" | "enum" | "trait" | "type"), Some(rest)) = (words.next(), words.next()) {
+                let name = rest.split(|c| !is_identifier_char(c)).next().unwrap_or_default();
                 files.entry(name).or_default().push(&source.path);
             }
         }
@@ -105,13 +101,13 @@ fn shared_type_names(sources: &[Source]) -> Vec<String> {
 }
 
 /// A confined crate is named only where [`CONFINED_CRATES`] says.
-fn confined_crates(source: &Source) -> Vec<String> {
+fn check_confined_crates(source: &RepoFile) -> Vec<String> {
     let mut complaints = Vec::new();
     for (name, places) in CONFINED_CRATES {
         if places.iter().any(|place| source.path.starts_with(place)) {
             continue;
         }
-        for (number, _) in source.code().filter(|(_, line)| names_crate(line, name)) {
+        for (number, _) in source.code_lines().filter(|(_, line)| names_crate(line, name)) {
             complaints.push(format!("{}:{number}: {name} is not for here", source.path));
         }
     }
@@ -119,27 +115,27 @@ fn confined_crates(source: &Source) -> Vec<String> {
 }
 
 /// The state machine is a pure function of its log.
-fn pure_state(source: &Source) -> Vec<String> {
+fn check_state_purity(source: &RepoFile) -> Vec<String> {
     if !source.path.starts_with("raft/state/src/") {
         return Vec::new();
     }
     let mut complaints = Vec::new();
-    for (number, line) in source.code() {
-        for word in line.split(|c| !is_word(c)).filter(|word| IMPURE_WORDS.contains(word)) {
+    for (number, line) in source.code_lines() {
+        for word in line.split(|c| !is_identifier_char(c)).filter(|word| IMPURE_WORDS.contains(word)) {
             complaints.push(format!("{}:{number}: the state knows no `{word}`", source.path));
         }
     }
     complaints
 }
 
-/// In `raft/`, randomness is an input (decision 16): only the module `runtime` may use other sources.
-fn seeded(source: &Source) -> Vec<String> {
+/// In `raft/`, randomness is an input (decision 6): only the module `runtime` may use other sources.
+fn check_seeded_randomness(source: &RepoFile) -> Vec<String> {
     if !source.path.starts_with("raft/") || source.path.starts_with("raft/src/sys/runtime/") {
         return Vec::new();
     }
     let mut complaints = Vec::new();
     let mut complain = |number, what| complaints.push(format!("{}:{number}: {what}", source.path));
-    let mut code = source.code().peekable();
+    let mut code = source.code_lines().peekable();
     while let Some((number, line)) = code.next() {
         if CHANCES.iter().any(|chance| line.contains(chance)) {
             complain(number, "chance comes from `runtime::random`");
@@ -156,17 +152,17 @@ fn seeded(source: &Source) -> Vec<String> {
 }
 
 /// The wall clock is read in one place only.
-fn one_clock(source: &Source) -> Vec<String> {
+fn check_wall_clock_use(source: &RepoFile) -> Vec<String> {
     if source.path == "raft/src/sys/clock.rs" {
         return Vec::new();
     }
-    let reads = source.code().filter(|(_, line)| has_word(line, "SystemTime"));
+    let reads = source.code_lines().filter(|(_, line)| has_word(line, "SystemTime"));
     reads.map(|(number, _)| format!("{}:{number}: take a Clock", source.path)).collect()
 }
 
 /// A file is short enough to be read at one go.
-fn file_size(source: &Source) -> Vec<String> {
-    let lines = source.product().lines().count();
+fn check_file_size(source: &RepoFile) -> Vec<String> {
+    let lines = source.non_test_text().lines().count();
     if lines <= FILE_LINES_MAX {
         return Vec::new();
     }
@@ -175,7 +171,7 @@ fn file_size(source: &Source) -> Vec<String> {
 
 /// A function fits on a screen. In formatted code it ends at the first line that closes a brace
 /// at its own indentation; one without a body ends with its signature.
-fn function_size(source: &Source) -> Vec<String> {
+fn check_function_size(source: &RepoFile) -> Vec<String> {
     let lines: Vec<&str> = source.text.lines().collect();
     let mut complaints = Vec::new();
     for (first, line) in lines.iter().enumerate().filter(|(_, line)| starts_function(line)) {
@@ -193,7 +189,7 @@ fn function_size(source: &Source) -> Vec<String> {
 }
 
 /// Nothing is left for later, and nothing hides in a letter that looks like another.
-fn left_overs(source: &Source) -> Vec<String> {
+fn check_leftovers(source: &RepoFile) -> Vec<String> {
     // Spelled in two halves: this file is searched too.
     const MARKS: &[&str] = &[
         concat!("TO", "DO"),
@@ -220,7 +216,7 @@ fn left_overs(source: &Source) -> Vec<String> {
 }
 
 /// A crate's manifest takes the lints of the workspace: cargo does not do that by itself.
-fn manifest_lints(manifest: &Source) -> Vec<String> {
+fn check_manifest_lints(manifest: &RepoFile) -> Vec<String> {
     if manifest.text.contains("[lints]\nworkspace = true\n") {
         return Vec::new();
     }
@@ -228,9 +224,9 @@ fn manifest_lints(manifest: &Source) -> Vec<String> {
 }
 
 /// The crates depend on one another as [`CRATE_EDGES`] says, and plain `cargo test` runs them all.
-fn crate_graph(metadata: &serde_json::Value) -> Vec<String> {
+fn check_crate_graph(metadata: &serde_json::Value) -> Vec<String> {
     let mut complaints = Vec::new();
-    if count(&metadata["workspace_default_members"]) != count(&metadata["workspace_members"]) {
+    if json_array_len(&metadata["workspace_default_members"]) != json_array_len(&metadata["workspace_members"]) {
         complaints.push("default-members must list every member".to_owned());
     }
     let packages = metadata["packages"].as_array().expect("cargo lists packages");
@@ -240,8 +236,7 @@ fn crate_graph(metadata: &serde_json::Value) -> Vec<String> {
         let dependencies = package["dependencies"].as_array().expect("cargo lists dependencies");
         let linked = dependencies.iter().filter(|one| one["kind"] != "dev");
         let on: Vec<&str> = linked.filter_map(|one| one["name"].as_str()).collect();
-        let allowed =
-            CRATE_EDGES.iter().find(|(user, _)| *user == name).map_or("", |edges| edges.1);
+        let allowed = CRATE_EDGES.iter().find(|(user, _)| *user == name).map_or("", |edges| edges.1);
         for other in on.into_iter().filter(|other| names.contains(other)) {
             if !has_word(allowed, other.trim_start_matches("steadfast-")) {
                 complaints.push(format!("{name} must not depend on {other}"));
@@ -251,23 +246,23 @@ fn crate_graph(metadata: &serde_json::Value) -> Vec<String> {
     complaints
 }
 
-fn count(list: &serde_json::Value) -> usize {
+fn json_array_len(list: &serde_json::Value) -> usize {
     list.as_array().map_or(0, Vec::len)
 }
 
-fn is_word(c: char) -> bool {
+fn is_identifier_char(c: char) -> bool {
     c == '_' || c.is_ascii_alphanumeric()
 }
 
 fn has_word(line: &str, word: &str) -> bool {
-    line.split(|c| !is_word(c)).any(|other| other == word)
+    line.split(|c| !is_identifier_char(c)).any(|other| other == word)
 }
 
 /// Whether a line names the crate, rather than a module of ours that is called like it.
 fn names_crate(line: &str, name: &str) -> bool {
     line.match_indices(name).any(|(at, _)| {
         let (before, after) = (&line[..at], &line[at + name.len()..]);
-        let starts = !before.ends_with(is_word) && !before.ends_with("::");
+        let starts = !before.ends_with(is_identifier_char) && !before.ends_with("::");
         starts && (after.starts_with("::") || (before.ends_with("use ") && after.starts_with(';')))
     })
 }
@@ -278,13 +273,13 @@ fn starts_function(line: &str) -> bool {
     line.contains("fn ") && before.trim().split(' ').all(|word| words.contains(&word))
 }
 
-fn root() -> &'static Path {
+fn repo_root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
 /// The files of the repository with this suffix, except hidden folders and build output.
-fn sources(ending: &str) -> Vec<Source> {
-    let mut folders = vec![root().to_owned()];
+fn files_with_suffix(ending: &str) -> Vec<RepoFile> {
+    let mut folders = vec![repo_root().to_owned()];
     let mut sources = Vec::new();
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(&folder).expect("the repository can be read") {
@@ -295,7 +290,7 @@ fn sources(ending: &str) -> Vec<Source> {
             } else if path.is_dir() {
                 folders.push(path);
             } else if name.ends_with(ending) {
-                sources.push(read(&path));
+                sources.push(read_repo_file(&path));
             }
         }
     }
@@ -303,63 +298,69 @@ fn sources(ending: &str) -> Vec<Source> {
     sources
 }
 
-fn read(path: &Path) -> Source {
+fn read_repo_file(path: &Path) -> RepoFile {
     let text = fs::read_to_string(path).expect("the repository can be read");
-    let path = path.strip_prefix(root()).expect("it lies under the root");
-    Source { path: path.to_string_lossy().into_owned(), text }
+    let path = path.strip_prefix(repo_root()).expect("it lies under the root");
+    RepoFile { path: path.to_string_lossy().into_owned(), text }
 }
 
-fn metadata() -> serde_json::Value {
+fn cargo_metadata() -> serde_json::Value {
     let cargo = Command::new(env!("CARGO"))
         .args(["metadata", "--format-version", "1", "--no-deps", "--offline", "--locked"])
-        .current_dir(root())
+        .current_dir(repo_root())
         .output()
         .expect("cargo runs");
     serde_json::from_slice(&cargo.stdout).expect("cargo metadata prints JSON")
 }
 
 #[track_caller]
-fn check(complaints: impl IntoIterator<Item = String>) {
+fn assert_no_violations(complaints: impl IntoIterator<Item = String>) {
     let complaints: Vec<String> = complaints.into_iter().collect();
     assert!(complaints.is_empty(), "{} complaints\n{}", complaints.len(), complaints.join("\n"));
 }
 
 #[test]
 fn no_three_types_share_a_name() {
-    check(shared_type_names(&sources(".rs")));
+    assert_no_violations(shared_type_names(&files_with_suffix(".rs")));
 }
 
 #[test]
-fn crates_are_named_only_where_they_belong() {
-    check(sources(".rs").iter().flat_map(confined_crates));
+fn confined_crates_are_used_only_in_their_modules() {
+    assert_no_violations(files_with_suffix(".rs").iter().flat_map(check_confined_crates));
 }
 
 #[test]
 fn the_state_is_pure_and_one_file_reads_the_clock() {
-    let sources = sources(".rs");
-    check(sources.iter().flat_map(|source| [pure_state(source), one_clock(source)].concat()));
+    let sources = files_with_suffix(".rs");
+    assert_no_violations(
+        sources.iter().flat_map(|source| [check_state_purity(source), check_wall_clock_use(source)].concat()),
+    );
 }
 
 #[test]
-fn chance_is_an_input() {
-    check(sources(".rs").iter().flat_map(seeded));
+fn randomness_is_seeded_outside_the_runtime() {
+    assert_no_violations(files_with_suffix(".rs").iter().flat_map(check_seeded_randomness));
 }
 
 #[test]
 fn files_and_functions_are_short() {
-    let sources = sources(".rs");
-    check(sources.iter().flat_map(|source| [file_size(source), function_size(source)].concat()));
+    let sources = files_with_suffix(".rs");
+    assert_no_violations(
+        sources.iter().flat_map(|source| [check_file_size(source), check_function_size(source)].concat()),
+    );
 }
 
 #[test]
-fn nothing_is_left_over() {
-    check(sources(".rs").iter().chain(&sources(".toml")).flat_map(left_overs));
+fn sources_have_no_todos_or_lookalike_letters() {
+    assert_no_violations(files_with_suffix(".rs").iter().chain(&files_with_suffix(".toml")).flat_map(check_leftovers));
 }
 
 #[test]
-fn crates_depend_only_as_drawn_and_share_their_lints() {
-    let manifests = sources("Cargo.toml");
-    check(crate_graph(&metadata()).into_iter().chain(manifests.iter().flat_map(manifest_lints)));
+fn crate_dependencies_match_the_declared_graph_and_share_lints() {
+    let manifests = files_with_suffix("Cargo.toml");
+    assert_no_violations(
+        check_crate_graph(&cargo_metadata()).into_iter().chain(manifests.iter().flat_map(check_manifest_lints)),
+    );
 }
 
 /// Each rule complains once about a small bad input and lets a good one pass.
@@ -367,71 +368,76 @@ mod bite {
     use super::*;
 
     #[track_caller]
-    pub(super) fn bites(rule: impl Fn(&Source) -> Vec<String>, path: &str, bad: &str, good: &str) {
-        assert_eq!(rule(&Source::new(path, bad)).len(), 1, "{bad}");
-        assert_eq!(rule(&Source::new(path, good)), [""; 0], "{good}");
+    pub(super) fn assert_rule_catches(rule: impl Fn(&RepoFile) -> Vec<String>, path: &str, bad: &str, good: &str) {
+        assert_eq!(rule(&RepoFile::new(path, bad)).len(), 1, "{bad}");
+        assert_eq!(rule(&RepoFile::new(path, good)), [""; 0], "{good}");
     }
 
     #[test]
     fn a_name_of_three_types_is_reported() {
-        let count = |text| shared_type_names(&[Source::new("src/a.rs", text)]).len();
+        let count = |text| shared_type_names(&[RepoFile::new("src/a.rs", text)]).len();
         assert_eq!(count("pub struct A;\n  enum A {}\npub(crate) type A<T> = T;"), 1);
         assert_eq!(count("struct A;\nenum A {}\n    type A = u8;\n// struct A"), 0);
     }
 
     #[test]
-    fn confined_crates_bite() {
+    fn confined_crate_rule_catches_violations() {
         let server = "src/server.rs";
-        bites(confined_crates, server, "use sled::Db;", "use steadfast_raft::snapshot::sled::X;");
-        bites(confined_crates, server, "use axum;", "let filter = \"axum=warn\";");
-        bites(confined_crates, "raft/src/wal/mod.rs", "x(openraft::Y)", "// openraft::Y");
+        assert_rule_catches(check_confined_crates, server, "use sled::Db;", "use steadfast_raft::snapshot::sled::X;");
+        assert_rule_catches(check_confined_crates, server, "use axum;", "let filter = \"axum=warn\";");
+        assert_rule_catches(check_confined_crates, "raft/src/wal/mod.rs", "x(openraft::Y)", "// openraft::Y");
     }
 
     #[test]
-    fn purity_bites() {
+    fn purity_rule_catches_violations() {
         let state = "raft/state/src/machine/mod.rs";
-        bites(pure_state, state, "let m: HashMap<K, V>;", "let m: OrdMap<K, V>;");
-        bites(one_clock, "src/server.rs", "SystemTime::now()", "clock.wall_ms()");
+        assert_rule_catches(check_state_purity, state, "let m: HashMap<K, V>;", "let m: OrdMap<K, V>;");
+        assert_rule_catches(check_wall_clock_use, "src/server.rs", "SystemTime::now()", "clock.wall_ms()");
     }
 
     #[test]
-    fn seeds_bite() {
+    fn seeded_randomness_rule_catches_violations() {
         let wal = "raft/src/wal/mod.rs";
-        bites(seeded, wal, "let m: HashMap<K, V>;", "let m: BTreeMap<K, V>;");
-        bites(seeded, wal, "rand::rng().random()", "runtime::random().random()");
-        bites(seeded, wal, "use tokio::sync::{mpsc, watch};", "use crate::runtime::watch;");
-        bites(seeded, wal, "tokio::select! {\n}", "tokio::select! {\n    biased;\n}");
+        assert_rule_catches(check_seeded_randomness, wal, "let m: HashMap<K, V>;", "let m: BTreeMap<K, V>;");
+        assert_rule_catches(check_seeded_randomness, wal, "rand::rng().random()", "runtime::random().random()");
+        assert_rule_catches(
+            check_seeded_randomness,
+            wal,
+            "use tokio::sync::{mpsc, watch};",
+            "use crate::runtime::watch;",
+        );
+        assert_rule_catches(check_seeded_randomness, wal, "tokio::select! {\n}", "tokio::select! {\n    biased;\n}");
     }
 
     #[test]
-    fn sizes_bite() {
+    fn size_rules_catch_violations() {
         let lines = |count| "//\n".repeat(count);
-        bites(file_size, "src/main.rs", &lines(801), &lines(800));
+        assert_rule_catches(check_file_size, "src/main.rs", &lines(801), &lines(800));
         let tests = format!("#[cfg(test)]\nmod tests {{\n{}}}\n", lines(801));
-        assert_eq!(file_size(&Source::new("src/main.rs", &tests)), [""; 0]);
+        assert_eq!(check_file_size(&RepoFile::new("src/main.rs", &tests)), [""; 0]);
         let function = |count| format!("    pub fn f(\n    ) {{\n{}    }}\n", lines(count));
-        bites(function_size, "src/main.rs", &function(68), &function(67));
+        assert_rule_catches(check_function_size, "src/main.rs", &function(68), &function(67));
         let bodiless = format!("    fn f(\n    ) -> u8;\n{}", lines(100));
-        assert_eq!(function_size(&Source::new("src/main.rs", &bodiless)), [""; 0]);
+        assert_eq!(check_function_size(&RepoFile::new("src/main.rs", &bodiless)), [""; 0]);
         let short = format!("fn f() {{}}\n{}", lines(100));
-        assert_eq!(function_size(&Source::new("src/main.rs", &short)), [""; 0]);
+        assert_eq!(check_function_size(&RepoFile::new("src/main.rs", &short)), [""; 0]);
     }
 
     #[test]
-    fn left_overs_bite() {
-        bites(left_overs, "src/main.rs", concat!("// TO", "DO: later"), "// to do nothing");
-        bites(
-            left_overs,
+    fn leftover_rule_catches_violations() {
+        assert_rule_catches(check_leftovers, "src/main.rs", concat!("// TO", "DO: later"), "// to do nothing");
+        assert_rule_catches(
+            check_leftovers,
             "src/main.rs",
             concat!("#[ig", "nore]"),
             concat!("#[ig", "nore = \"needs root\"]"),
         );
-        bites(left_overs, "Cargo.toml", "# \u{2013}", "# -");
+        assert_rule_catches(check_leftovers, "Cargo.toml", "# \u{2013}", "# -");
     }
 
     #[test]
-    fn manifests_bite() {
-        bites(manifest_lints, "Cargo.toml", "[lints]\n", "[lints]\nworkspace = true\n");
+    fn manifest_rule_catches_violations() {
+        assert_rule_catches(check_manifest_lints, "Cargo.toml", "[lints]\n", "[lints]\nworkspace = true\n");
         let package = |name: &str, on: &str| {
             let dependencies = serde_json::json!([{ "name": on }]);
             serde_json::json!({ "name": name, "dependencies": dependencies })
@@ -444,9 +450,8 @@ mod bite {
             })
         };
         let (good, bad) = ("steadfast", "steadfast-cli");
-        let graph = |name, default: &[u8]| {
-            crate_graph(&metadata(package(name, "steadfast-raft"), default.to_vec()))
-        };
+        let graph =
+            |name, default: &[u8]| check_crate_graph(&metadata(package(name, "steadfast-raft"), default.to_vec()));
         assert_eq!(graph(good, &[1, 2]), [""; 0]);
         assert_eq!(graph(bad, &[1, 2]).len(), 1);
         assert_eq!(graph(good, &[1]).len(), 1);

@@ -2,30 +2,30 @@
 
 use std::process::{Command, Output, Stdio};
 
-fn jepsen(arguments: &[&str]) -> Command {
+fn jepsen_command(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_steadfast-jepsen"));
     command.env_clear().args(arguments).stdin(Stdio::null());
     command
 }
 
-fn run(arguments: &[&str]) -> Output {
-    jepsen(arguments).output().expect("the program starts")
+fn run_jepsen(arguments: &[&str]) -> Output {
+    jepsen_command(arguments).output().expect("the program starts")
 }
 
 #[test]
 fn global_options_are_accepted_and_flags_suggested() {
-    let help = run(&["run", "--help"]);
+    let help = run_jepsen(&["run", "--help"]);
     let said = String::from_utf8_lossy(&help.stdout);
     assert!(help.status.success() && said.contains("Usage: steadfast jepsen run"), "{said}");
     assert!(said.contains("`steadfast --help`") && !said.contains("--show-curl"), "{said}");
-    let global = run(&["run", "--endpoint", "127.0.0.1:1", "--verbose", "--help"]);
+    let global = run_jepsen(&["run", "--endpoint", "127.0.0.1:1", "--verbose", "--help"]);
     assert!(global.status.success(), "{global:?}");
     for (arguments, tip) in [
         (&["run", "--json"][..], "use `-o json`"),
         (&["rum"], "a similar subcommand exists: 'run'"),
         (&["run", "--protocol", "redis", "--workload", "bank"], "answers over Redis do not name"),
     ] {
-        let ended = run(arguments);
+        let ended = run_jepsen(arguments);
         let said = String::from_utf8_lossy(&ended.stderr);
         assert!(ended.status.code() == Some(2) && said.contains(tip), "{arguments:?}: {said}");
     }
@@ -38,7 +38,7 @@ fn unknown_names_get_the_valid_ones_listed() {
         (["run", "--nemesis", "kill,flood"], ["flood", "power-cut-all"]),
         (["run", "--schedule", "/nowhere"], ["/nowhere", "No such file"]),
     ] {
-        let ended = run(&arguments);
+        let ended = run_jepsen(&arguments);
         let said = String::from_utf8_lossy(&ended.stderr);
         assert_eq!(ended.status.code(), Some(2), "{arguments:?}: {said}");
         for word in words {
@@ -48,7 +48,7 @@ fn unknown_names_get_the_valid_ones_listed() {
 }
 
 #[test]
-fn violation_sets_the_exit_code_even_when_the_reader_left() {
+fn violation_sets_the_exit_code_even_if_stdout_is_closed() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let dir = root.path().to_str().expect("a plain name");
     let lines = r#"{"index":0,"time":0,"process":1,"type":"invoke","f":"write","key":"k","value":7}
@@ -57,7 +57,7 @@ fn violation_sets_the_exit_code_even_when_the_reader_left() {
 {"index":3,"time":3,"process":1,"type":"ok","f":"read","key":"k","value":null}
 "#;
     std::fs::write(root.path().join("history.jsonl"), lines).expect("there is room for a file");
-    let mut check = jepsen(&["check", dir, "-o", "json"]);
+    let mut check = jepsen_command(&["check", dir, "-o", "json"]);
     check.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut check = check.spawn().expect("the program starts");
     drop(check.stdout.take());
@@ -68,8 +68,8 @@ fn violation_sets_the_exit_code_even_when_the_reader_left() {
 }
 
 #[test]
-fn a_mutant_that_is_not_there_is_answered_with_those_that_are() {
-    let ended = run(&["mutants", "--id", "nonsense"]);
+fn an_unknown_mutant_gets_the_valid_ones_listed() {
+    let ended = run_jepsen(&["mutants", "--id", "nonsense"]);
     let said = String::from_utf8_lossy(&ended.stderr);
     assert_eq!(ended.status.code(), Some(2), "{said}");
     for name in ["\"nonsense\"", "follower-read", "no-fsync", "stale-slot-map"] {

@@ -1,16 +1,14 @@
 //! The workloads of a comparison.
 
-use crate::servers::Kind;
-use crate::target::Route;
-use crate::wire::Protocol;
+use crate::servers::ServerKind;
+use crate::target::RoutingMode;
+use crate::wire::LoadProtocol;
 
-/// Clients of a load that should keep servers busy.
-const MANY: usize = 64;
+const SATURATING_CLIENTS: usize = 64;
 /// The Zipf exponent typical of real caches.
-const ZIPF: f64 = 0.99;
+const ZIPF_EXPONENT: f64 = 0.99;
 
-/// A token bucket, as rate limiters have it.
-const SCRIPT: &str = "\
+const TOKEN_BUCKET_SCRIPT: &str = "\
 local rate, size = tonumber(ARGV[1]), tonumber(ARGV[2])
 local now = tonumber(redis.call('TIME')[1])
 local bucket = redis.call('HMGET', KEYS[1], 'tokens', 'at')
@@ -23,150 +21,147 @@ redis.call('EXPIRE', KEYS[1], 3600)
 return taken";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Case {
+pub(crate) struct BenchmarkCase {
     pub(crate) name: &'static str,
-    pub(crate) about: &'static str,
-    pub(crate) side: Side,
-    pub(crate) route: Route,
+    pub(crate) description: &'static str,
+    pub(crate) family: ProtocolFamily,
+    pub(crate) route: RoutingMode,
     pub(crate) connections: usize,
-    pub(crate) depth: usize,
+    pub(crate) pipeline_depth: usize,
     /// What writes, if not SET.
     pub(crate) command: Option<&'static [&'static str]>,
-    pub(crate) reads: f64,
+    pub(crate) read_ratio: f64,
     pub(crate) zipf: Option<f64>,
     /// Run open-loop at half the throughput of this other case.
-    pub(crate) half_of: Option<&'static str>,
+    pub(crate) half_rate_of: Option<&'static str>,
 }
 
-/// The protocol family that a case uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Side {
+pub(crate) enum ProtocolFamily {
     /// Our HTTP API, and the JSON gateway of etcd.
     Http,
     Redis,
 }
 
-const HTTP: Case = Case {
+const HTTP: BenchmarkCase = BenchmarkCase {
     name: "",
-    about: "",
-    side: Side::Http,
-    route: Route::Leader,
-    connections: MANY,
-    depth: 1,
+    description: "",
+    family: ProtocolFamily::Http,
+    route: RoutingMode::Leader,
+    connections: SATURATING_CLIENTS,
+    pipeline_depth: 1,
     command: None,
-    reads: 0.0,
+    read_ratio: 0.0,
     zipf: None,
-    half_of: None,
+    half_rate_of: None,
 };
-const REDIS: Case = Case { side: Side::Redis, ..HTTP };
-const HSET: Case = Case { command: Some(&["HSET", "KEY", "field", "VALUE"]), ..REDIS };
-const LPUSH: Case = Case { command: Some(&["LPUSH", "KEY", "VALUE"]), ..REDIS };
-const SADD: Case = Case { command: Some(&["SADD", "KEY", "VALUE"]), ..REDIS };
-const ZADD: Case = Case { command: Some(&["ZADD", "KEY", "1", "VALUE"]), ..REDIS };
-const EVAL: Case = Case { command: Some(&["EVAL", SCRIPT, "1", "KEY", "10", "1000"]), ..REDIS };
+const REDIS: BenchmarkCase = BenchmarkCase { family: ProtocolFamily::Redis, ..HTTP };
+const HSET: BenchmarkCase = BenchmarkCase { command: Some(&["HSET", "KEY", "field", "VALUE"]), ..REDIS };
+const LPUSH: BenchmarkCase = BenchmarkCase { command: Some(&["LPUSH", "KEY", "VALUE"]), ..REDIS };
+const SADD: BenchmarkCase = BenchmarkCase { command: Some(&["SADD", "KEY", "VALUE"]), ..REDIS };
+const ZADD: BenchmarkCase = BenchmarkCase { command: Some(&["ZADD", "KEY", "1", "VALUE"]), ..REDIS };
+const EVAL: BenchmarkCase =
+    BenchmarkCase { command: Some(&["EVAL", TOKEN_BUCKET_SCRIPT, "1", "KEY", "10", "1000"]), ..REDIS };
 
-/// All of them, in the order in which they are measured.
-pub(crate) const CASES: [Case; 23] = [
-    Case { name: "http-put", about: "writes, 64 clients, each key at its leader", ..HTTP },
-    Case {
+/// In the order in which they are measured.
+pub(crate) const CASES: [BenchmarkCase; 23] = [
+    BenchmarkCase { name: "http-put", description: "writes, 64 clients, each key at its leader", ..HTTP },
+    BenchmarkCase {
         name: "http-put-half",
-        about: "the same, at a fixed rate of half the throughput of http-put",
-        half_of: Some("http-put"),
+        description: "the same, at a fixed rate of half the throughput of http-put",
+        half_rate_of: Some("http-put"),
         ..HTTP
     },
-    Case {
+    BenchmarkCase {
         name: "http-put-any",
-        about: "writes, 64 clients, spread over all servers",
-        route: Route::Any,
+        description: "writes, 64 clients, spread over all servers",
+        route: RoutingMode::Any,
         ..HTTP
     },
-    Case { name: "http-put-1", about: "writes, one client", connections: 1, ..HTTP },
-    Case {
+    BenchmarkCase { name: "http-put-1", description: "writes, one client", connections: 1, ..HTTP },
+    BenchmarkCase {
         name: "http-get",
-        about: "reads, 64 clients, each key at its leader",
-        reads: 1.0,
+        description: "reads, 64 clients, each key at its leader",
+        read_ratio: 1.0,
         ..HTTP
     },
-    Case {
+    BenchmarkCase {
         name: "http-get-any",
-        about: "reads, 64 clients, spread over all servers",
-        reads: 1.0,
-        route: Route::Any,
+        description: "reads, 64 clients, spread over all servers",
+        read_ratio: 1.0,
+        route: RoutingMode::Any,
         ..HTTP
     },
-    Case { name: "http-get-1", about: "reads, one client", reads: 1.0, connections: 1, ..HTTP },
-    Case { name: "redis-set", about: "SET, 64 clients", ..REDIS },
-    Case { name: "redis-set-16", about: "SET, 64 clients, 16 at a time", depth: 16, ..REDIS },
-    Case { name: "redis-set-1", about: "SET, one client", connections: 1, ..REDIS },
-    Case { name: "redis-get", about: "GET, 64 clients", reads: 1.0, ..REDIS },
-    Case {
+    BenchmarkCase { name: "http-get-1", description: "reads, one client", read_ratio: 1.0, connections: 1, ..HTTP },
+    BenchmarkCase { name: "redis-set", description: "SET, 64 clients", ..REDIS },
+    BenchmarkCase { name: "redis-set-16", description: "SET, 64 clients, 16 at a time", pipeline_depth: 16, ..REDIS },
+    BenchmarkCase { name: "redis-set-1", description: "SET, one client", connections: 1, ..REDIS },
+    BenchmarkCase { name: "redis-get", description: "GET, 64 clients", read_ratio: 1.0, ..REDIS },
+    BenchmarkCase {
         name: "redis-get-16",
-        about: "GET, 64 clients, 16 at a time",
-        reads: 1.0,
-        depth: 16,
+        description: "GET, 64 clients, 16 at a time",
+        read_ratio: 1.0,
+        pipeline_depth: 16,
         ..REDIS
     },
-    Case {
+    BenchmarkCase {
         name: "redis-mixed",
-        about: "95 % GET and 5 % SET, Zipf-distributed keys, 64 clients",
-        reads: 0.95,
-        zipf: Some(ZIPF),
+        description: "95 % GET and 5 % SET, Zipf-distributed keys, 64 clients",
+        read_ratio: 0.95,
+        zipf: Some(ZIPF_EXPONENT),
         ..REDIS
     },
-    Case { name: "redis-hset", about: "HSET of one field, 64 clients", ..HSET },
-    Case { name: "redis-hset-16", about: "the same, 16 at a time", depth: 16, ..HSET },
-    Case { name: "redis-lpush", about: "LPUSH, 64 clients", ..LPUSH },
-    Case { name: "redis-lpush-16", about: "the same, 16 at a time", depth: 16, ..LPUSH },
-    Case { name: "redis-sadd", about: "SADD of a new member, 64 clients", ..SADD },
-    Case { name: "redis-sadd-16", about: "the same, 16 at a time", depth: 16, ..SADD },
-    Case { name: "redis-zadd", about: "ZADD of a new member, 64 clients", ..ZADD },
-    Case { name: "redis-zadd-16", about: "the same, 16 at a time", depth: 16, ..ZADD },
-    Case { name: "redis-eval", about: "EVAL of a token bucket in ten lines, 64 clients", ..EVAL },
-    Case { name: "redis-eval-16", about: "the same, 16 at a time", depth: 16, ..EVAL },
+    BenchmarkCase { name: "redis-hset", description: "HSET of one field, 64 clients", ..HSET },
+    BenchmarkCase { name: "redis-hset-16", description: "the same, 16 at a time", pipeline_depth: 16, ..HSET },
+    BenchmarkCase { name: "redis-lpush", description: "LPUSH, 64 clients", ..LPUSH },
+    BenchmarkCase { name: "redis-lpush-16", description: "the same, 16 at a time", pipeline_depth: 16, ..LPUSH },
+    BenchmarkCase { name: "redis-sadd", description: "SADD of a new member, 64 clients", ..SADD },
+    BenchmarkCase { name: "redis-sadd-16", description: "the same, 16 at a time", pipeline_depth: 16, ..SADD },
+    BenchmarkCase { name: "redis-zadd", description: "ZADD of a new member, 64 clients", ..ZADD },
+    BenchmarkCase { name: "redis-zadd-16", description: "the same, 16 at a time", pipeline_depth: 16, ..ZADD },
+    BenchmarkCase { name: "redis-eval", description: "EVAL of a token bucket in ten lines, 64 clients", ..EVAL },
+    BenchmarkCase { name: "redis-eval-16", description: "the same, 16 at a time", pipeline_depth: 16, ..EVAL },
 ];
 
-impl Case {
-    /// Whether servers of this kind take part.
-    pub(crate) fn is_for(&self, kind: Kind) -> bool {
+impl BenchmarkCase {
+    pub(crate) fn supports_server(&self, kind: ServerKind) -> bool {
         match kind {
-            Kind::Steadfast => true,
-            Kind::Etcd => self.side == Side::Http,
-            Kind::Bare => self.side == Side::Http && 1.0 <= self.reads,
+            ServerKind::Steadfast => true,
+            ServerKind::Etcd => self.family == ProtocolFamily::Http,
+            ServerKind::Bare => self.family == ProtocolFamily::Http && 1.0 <= self.read_ratio,
             // Write-only cases use durable Redis; cases with reads use Redis without persistence.
-            Kind::Redis => self.side == Side::Redis && self.reads <= 0.0,
-            Kind::RedisAlone => self.side == Side::Redis && 0.0 < self.reads,
+            ServerKind::Redis => self.family == ProtocolFamily::Redis && self.read_ratio <= 0.0,
+            ServerKind::RedisStandalone => self.family == ProtocolFamily::Redis && 0.0 < self.read_ratio,
         }
     }
 
-    pub(crate) fn protocols(&self) -> &'static [Protocol] {
-        match self.side {
-            Side::Http => &[Protocol::Http, Protocol::Etcd],
-            Side::Redis => &[Protocol::Redis],
+    pub(crate) fn protocols(&self) -> &'static [LoadProtocol] {
+        match self.family {
+            ProtocolFamily::Http => &[LoadProtocol::Http, LoadProtocol::Etcd],
+            ProtocolFamily::Redis => &[LoadProtocol::Redis],
         }
     }
 }
 
-/// Chooses the loads: those that were asked for, or all that at least two of the servers can be compared by.
-pub(crate) fn choose(only: &[String], kinds: &[Kind]) -> Result<Vec<Case>, String> {
+/// Selects the cases named in `only`, or else all that at least two of the servers support.
+pub(crate) fn select_cases(only: &[String], kinds: &[ServerKind]) -> Result<Vec<BenchmarkCase>, String> {
     let unknown = only.iter().find(|name| CASES.iter().all(|case| case.name != **name));
     if let Some(name) = unknown {
         return Err(format!("unknown workload {name:?}"));
     }
-    let players = |case: &Case| kinds.iter().filter(|kind| case.is_for(**kind)).count();
-    let is_chosen = |case: &&Case| match only {
+    let players = |case: &BenchmarkCase| kinds.iter().filter(|kind| case.supports_server(**kind)).count();
+    let is_chosen = |case: &&BenchmarkCase| match only {
         [] => kinds.len().min(2) <= players(case),
         only => only.iter().any(|name| name == case.name) && 0 < players(case),
     };
-    let chosen: Vec<Case> = CASES.iter().filter(is_chosen).copied().collect();
+    let chosen: Vec<BenchmarkCase> = CASES.iter().filter(is_chosen).copied().collect();
     let lacks = chosen.iter().find_map(|case| {
-        let other = case.half_of?;
+        let other = case.half_rate_of?;
         chosen.iter().all(|it| it.name != other).then(|| format!("{} needs {other}", case.name))
     });
     match lacks {
         Some(lacks) => Err(lacks),
-        None if chosen.is_empty() => {
-            Err("none of these servers supports these workloads".to_owned())
-        }
+        None if chosen.is_empty() => Err("none of these servers supports these workloads".to_owned()),
         None => Ok(chosen),
     }
 }
@@ -175,28 +170,32 @@ pub(crate) fn choose(only: &[String], kinds: &[Kind]) -> Result<Vec<Case>, Strin
 mod tests {
     use super::*;
 
-    fn names(only: &[&str], kinds: &[Kind]) -> Result<Vec<&'static str>, String> {
+    fn selected_case_names(only: &[&str], kinds: &[ServerKind]) -> Result<Vec<&'static str>, String> {
         let only: Vec<_> = only.iter().map(ToString::to_string).collect();
-        Ok(choose(&only, kinds)?.iter().map(|case| case.name).collect())
+        Ok(select_cases(&only, kinds)?.iter().map(|case| case.name).collect())
     }
 
     #[test]
-    fn loads_are_those_that_both_can_take() {
-        let etcd = names(&[], &[Kind::Steadfast, Kind::Etcd]).expect("some");
+    fn default_cases_are_those_two_servers_support() {
+        let etcd = selected_case_names(&[], &[ServerKind::Steadfast, ServerKind::Etcd]).expect("some");
         assert!(etcd.len() == 7 && etcd.iter().all(|name| name.starts_with("http-")), "{etcd:?}");
-        let redis = names(&[], &[Kind::Steadfast, Kind::Redis, Kind::RedisAlone]).expect("some");
+        let redis = selected_case_names(&[], &[ServerKind::Steadfast, ServerKind::Redis, ServerKind::RedisStandalone])
+            .expect("some");
         assert!(redis.len() == 16 && redis.iter().all(|it| it.starts_with("redis-")), "{redis:?}");
-        assert_eq!(names(&[], &[Kind::Steadfast]).map(|all| all.len()), Ok(CASES.len()));
-        assert_eq!(names(&["http-get"], &[Kind::Steadfast, Kind::Bare]), Ok(vec!["http-get"]));
+        assert_eq!(selected_case_names(&[], &[ServerKind::Steadfast]).map(|all| all.len()), Ok(CASES.len()));
+        assert_eq!(
+            selected_case_names(&["http-get"], &[ServerKind::Steadfast, ServerKind::Bare]),
+            Ok(vec!["http-get"])
+        );
     }
 
     #[test]
-    fn loads_that_cannot_be_are_refused() {
-        let kinds = [Kind::Steadfast];
+    fn unknown_or_unsupported_cases_are_refused() {
+        let kinds = [ServerKind::Steadfast];
         for (only, why) in [("http", "unknown workload"), ("http-put-half", "needs http-put")] {
-            let error = names(&[only], &kinds).expect_err(only);
+            let error = selected_case_names(&[only], &kinds).expect_err(only);
             assert!(error.contains(why), "{error}");
         }
-        assert!(names(&["redis-set"], &[Kind::Etcd]).is_err());
+        assert!(selected_case_names(&["redis-set"], &[ServerKind::Etcd]).is_err());
     }
 }

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use self::case::Case;
+use self::case::BenchmarkCase;
 use crate::error::BenchError;
-use crate::load::{Choice, Length, Load, Outcome};
-use crate::machine::Usage;
-use crate::servers::{Disk, Fleet, Kind, Site, Spec, start_fleet};
-use crate::units::{self, digits3, grouped, shown};
-use crate::wire::{Protocol, Shape};
+use crate::load::{KeyDistribution, LoadLimit, LoadResult, LoadSpec};
+use crate::machine::ProcessUsage;
+use crate::servers::{DiskSyncLatency, ServerGroup, ServerKind, ServerSpec, ServerWorkspace, start_server_group};
+use crate::units::{self, format_three_digits, format_with_commas, sanitize_for_terminal};
+use crate::wire::{LoadProtocol, RequestOptions};
 
 pub(crate) mod case;
 
@@ -42,22 +42,20 @@ steadfast:heartbeat_ms=200.
 
 The servers and the load generator share the same CPUs, so compare ratios, not absolute rates.";
 
-/// Returns what `--help` says last.
-pub(crate) fn help() -> String {
-    format!("Loads:\n{}", list())
+pub(crate) fn long_help() -> String {
+    format!("Loads:\n{}", format_case_list())
 }
 
 const WARM_UP: Duration = Duration::from_millis(500);
-const TIMEOUT: Duration = Duration::from_secs(10);
-/// Clients that fill servers.
-const FILLERS: usize = 64;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const PREFILL_CLIENTS: usize = 64;
 
 /// The flags of `steadfast bench compare`.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Flags {
+pub(crate) struct CompareFlags {
     /// Server to compare with: etcd, redis, bare, or steadfast with settings; repeatable
     #[arg(long = "with", value_name = "SERVERS")]
-    with: Vec<Spec>,
+    with: Vec<ServerSpec>,
 
     /// Comma-separated workloads to measure [default: all that apply]
     #[arg(long, value_name = "LOAD", value_delimiter = ',')]
@@ -68,7 +66,7 @@ pub(crate) struct Flags {
     rounds: u32,
 
     /// Duration of each round
-    #[arg(long, value_name = "DURATION", default_value = "4s", value_parser = units::time)]
+    #[arg(long, value_name = "DURATION", default_value = "4s", value_parser = units::parse_duration)]
     time: Duration,
 
     /// Number of keys
@@ -76,7 +74,7 @@ pub(crate) struct Flags {
     keys: u64,
 
     /// Value size in bytes
-    #[arg(long, value_name = "SIZE", default_value = "256", value_parser = units::value_size)]
+    #[arg(long, value_name = "SIZE", default_value = "256", value_parser = units::parse_value_size)]
     value_size: usize,
 
     /// Parent of the temporary directory; must be on a disk
@@ -85,30 +83,30 @@ pub(crate) struct Flags {
 }
 
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Comparison {
+pub(crate) struct ComparisonReport {
     pub(crate) version: &'static str,
     pub(crate) interrupted: bool,
-    pub(crate) disk: Disk,
+    pub(crate) disk: DiskSyncLatency,
     pub(crate) keys: u64,
     pub(crate) value_bytes: usize,
     pub(crate) seconds_each: f64,
     /// A row for each load and each of the servers that took part, the first servers first.
-    pub(crate) rows: Vec<Row>,
+    pub(crate) rows: Vec<ComparisonRow>,
 }
 
 /// What servers did with a load.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Row {
+pub(crate) struct ComparisonRow {
     pub(crate) load: &'static str,
     pub(crate) servers: String,
     #[serde(skip)]
     fleet: usize,
-    pub(crate) rounds: Vec<Round>,
+    pub(crate) rounds: Vec<RoundMeasurement>,
 }
 
 /// One measurement.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Round {
+pub(crate) struct RoundMeasurement {
     pub(crate) requests_per_second: f64,
     pub(crate) p50_us: f64,
     pub(crate) p99_us: f64,
@@ -125,39 +123,35 @@ pub(crate) struct Round {
     pub(crate) failures: Vec<(String, u64)>,
 }
 
-/// Servers that run, and what was measured of them.
+/// The running servers and their measurements.
 #[derive(Debug)]
-struct RunningServers<'a> {
-    flags: Flags,
-    cases: Vec<Case>,
-    rows: Vec<Row>,
+struct ComparisonRun<'a> {
+    flags: CompareFlags,
+    cases: Vec<BenchmarkCase>,
+    rows: Vec<ComparisonRow>,
     // The servers end before their directory goes.
-    fleets: Vec<Fleet>,
-    site: Site<'a>,
+    fleets: Vec<ServerGroup>,
+    site: ServerWorkspace<'a>,
 }
 
-impl Flags {
-    /// Measures it all. `say` is told what is going on.
-    pub(crate) fn run(
-        self,
-        stop: &AtomicBool,
-        mut say: impl FnMut(&str),
-    ) -> Result<Comparison, BenchError> {
-        let (specs, cases) = self.chosen()?;
-        let site = Site::new(&self.dir, stop)?;
-        let disk = site.probe()?;
+impl CompareFlags {
+    /// Runs the comparison, reporting progress through the callback.
+    pub(crate) fn run(self, stop: &AtomicBool, mut say: impl FnMut(&str)) -> Result<ComparisonReport, BenchError> {
+        let (specs, cases) = self.select_servers_and_cases()?;
+        let site = ServerWorkspace::new(&self.dir, stop)?;
+        let disk = site.measure_disk_sync()?;
         let (rows, fleets) = (Vec::new(), Vec::new());
-        let mut contest = RunningServers { flags: self, cases, rows, fleets, site };
-        contest.start(&specs, &mut say)?;
+        let mut contest = ComparisonRun { flags: self, cases, rows, fleets, site };
+        contest.start_and_prefill(&specs, &mut say)?;
         let cases = contest.cases.clone();
         for round in 0..contest.flags.rounds {
-            cases.iter().try_for_each(|case| contest.take_turns(round, case, &mut say))?;
+            cases.iter().try_for_each(|case| contest.measure_on_all_servers(round, case, &mut say))?;
         }
         contest.rows.retain(|row| !row.rounds.is_empty());
         if contest.rows.is_empty() {
             contest.site.check_interrupted()?;
         }
-        Ok(Comparison {
+        Ok(ComparisonReport {
             version: env!("CARGO_PKG_VERSION"),
             interrupted: stop.load(Ordering::Relaxed),
             disk,
@@ -168,18 +162,17 @@ impl Flags {
         })
     }
 
-    /// Returns which servers to start, ours first, and what to measure.
-    fn chosen(&self) -> Result<(Vec<Spec>, Vec<Case>), BenchError> {
-        let mut specs: Vec<Spec> = self.with.iter().cloned().flat_map(Spec::each).collect();
-        if specs.iter().all(|spec| spec.kind != Kind::Steadfast) {
+    /// Returns the servers to start, ours first, and the cases to measure.
+    fn select_servers_and_cases(&self) -> Result<(Vec<ServerSpec>, Vec<BenchmarkCase>), BenchError> {
+        let mut specs: Vec<ServerSpec> = self.with.iter().cloned().flat_map(ServerSpec::expand_variants).collect();
+        if specs.iter().all(|spec| spec.kind != ServerKind::Steadfast) {
             specs.insert(0, "steadfast".parse().expect("a good name"));
         }
-        specs.sort_by_key(|spec| spec.kind != Kind::Steadfast);
+        specs.sort_by_key(|spec| spec.kind != ServerKind::Steadfast);
         let kinds: Vec<_> = specs.iter().map(|spec| spec.kind).collect();
-        let cases = case::choose(&self.only, &kinds);
-        let cases =
-            cases.map_err(|error| BenchError::usage(error, format!("one of\n{}", list())))?;
-        specs.retain(|spec| cases.iter().any(|case| case.is_for(spec.kind)));
+        let cases = case::select_cases(&self.only, &kinds);
+        let cases = cases.map_err(|error| BenchError::usage(error, format!("one of\n{}", format_case_list())))?;
+        specs.retain(|spec| cases.iter().any(|case| case.supports_server(spec.kind)));
         // Naming the same servers twice shows the measurement noise.
         let names: Vec<_> = specs.iter().map(|spec| spec.name.clone()).collect();
         for (at, spec) in specs.iter_mut().enumerate() {
@@ -191,42 +184,44 @@ impl Flags {
         Ok((specs, cases))
     }
 
-    fn load(&self, case: &Case) -> Load {
-        Load {
-            shape: shape(self.value_size),
+    fn load_for_case(&self, case: &BenchmarkCase) -> LoadSpec {
+        LoadSpec {
+            options: request_options(self.value_size),
             connections: case.connections,
-            depth: case.depth,
+            pipeline_depth: case.pipeline_depth,
             threads: 1,
-            choice: case.zipf.map_or(Choice::Uniform(self.keys), |it| Choice::Zipf(self.keys, it)),
-            reads: case.reads,
+            distribution: case
+                .zipf
+                .map_or(KeyDistribution::Uniform(self.keys), |it| KeyDistribution::Zipf(self.keys, it)),
+            read_ratio: case.read_ratio,
             rate: None,
             warm_up: WARM_UP,
-            length: Length::Time(self.time),
-            may_miss: false,
+            limit: LoadLimit::Time(self.time),
+            allow_misses: false,
         }
     }
 }
 
-impl RunningServers<'_> {
+impl ComparisonRun<'_> {
     /// Starts all servers, writes all keys once, and makes a row for each load of each.
-    fn start(&mut self, specs: &[Spec], say: &mut impl FnMut(&str)) -> Result<(), BenchError> {
+    fn start_and_prefill(&mut self, specs: &[ServerSpec], say: &mut impl FnMut(&str)) -> Result<(), BenchError> {
         for spec in specs {
             say(&format!("starting {}", spec.name));
-            self.fleets.push(start_fleet(spec, &self.site)?);
+            self.fleets.push(start_server_group(spec, &self.site)?);
         }
         for fleet in &self.fleets {
             say(&format!("filling {}", fleet.name));
-            let case = self.cases.iter().find(|case| case.is_for(fleet.kind));
+            let case = self.cases.iter().find(|case| case.supports_server(fleet.kind));
             let case = case.expect("who takes no part was not started");
-            let shape = shape(self.flags.value_size);
-            let (target, shape) = fleet.target(case.protocols(), case.route, &shape)?;
-            let load = Load { shape, connections: FILLERS, ..self.flags.load(case) };
-            load.fill(0..self.flags.keys, &target, self.site.stop)?;
+            let options = request_options(self.flags.value_size);
+            let (target, options) = fleet.target_for(case.protocols(), case.route, &options)?;
+            let load = LoadSpec { options, connections: PREFILL_CLIENTS, ..self.flags.load_for_case(case) };
+            load.prefill(0..self.flags.keys, &target, self.site.stop)?;
             self.site.check_interrupted()?;
         }
         for case in &self.cases {
-            let players = (0..self.fleets.len()).filter(|it| case.is_for(self.fleets[*it].kind));
-            self.rows.extend(players.map(|fleet| Row {
+            let players = (0..self.fleets.len()).filter(|it| case.supports_server(self.fleets[*it].kind));
+            self.rows.extend(players.map(|fleet| ComparisonRow {
                 load: case.name,
                 servers: self.fleets[fleet].name.clone(),
                 fleet,
@@ -236,11 +231,11 @@ impl RunningServers<'_> {
         Ok(())
     }
 
-    /// Measures one load of all servers that take part in it, unless someone wants it to end.
-    fn take_turns(
+    /// Measures one case on each server that supports it, unless interrupted.
+    fn measure_on_all_servers(
         &mut self,
         round: u32,
-        case: &Case,
+        case: &BenchmarkCase,
         say: &mut impl FnMut(&str),
     ) -> Result<(), BenchError> {
         let rows = (0..self.rows.len()).filter(|row| self.rows[*row].load == case.name);
@@ -257,113 +252,109 @@ impl RunningServers<'_> {
                 return Ok(());
             }
             let (of, name) = (self.flags.rounds, &self.rows[row].servers);
-            let rate = grouped(units::whole(measured.requests_per_second));
+            let rate = format_with_commas(units::round_to_u64(measured.requests_per_second));
             say(&format!("round {} of {of}: {} {name} {rate}/s", round + 1, case.name));
             self.rows[row].rounds.push(measured);
         }
         Ok(())
     }
 
-    fn measure(&self, case: &Case, fleet: usize) -> Result<Round, BenchError> {
-        let whole =
-            self.rows.iter().find(|row| Some(row.load) == case.half_of && row.fleet == fleet);
+    fn measure(&self, case: &BenchmarkCase, fleet: usize) -> Result<RoundMeasurement, BenchError> {
+        let whole = self.rows.iter().find(|row| Some(row.load) == case.half_rate_of && row.fleet == fleet);
         let whole = whole.and_then(|row| row.rounds.last()).map(|it| it.requests_per_second);
         let fleet = &self.fleets[fleet];
-        let shape = Shape { command: case.command, ..shape(self.flags.value_size) };
-        let (target, shape) = fleet.target(case.protocols(), case.route, &shape)?;
-        let load = Load { shape, rate: whole.map(|it| it / 2.0), ..self.flags.load(case) };
-        let (usage, syncs) = (fleet.usage()?, fleet.syncs());
+        let options = RequestOptions { command: case.command, ..request_options(self.flags.value_size) };
+        let (target, options) = fleet.target_for(case.protocols(), case.route, &options)?;
+        let load = LoadSpec { options, rate: whole.map(|it| it / 2.0), ..self.flags.load_for_case(case) };
+        let (usage, syncs) = (fleet.resource_usage()?, fleet.log_sync_count());
         let outcome = load.run(&target, self.site.stop, |_| {})?;
-        let (used, synced) = (fleet.usage()?.since(usage), fleet.syncs());
-        Ok(Round::new(&outcome, used, synced.zip(syncs).map(|(after, before)| after - before)))
+        let (used, synced) = (fleet.resource_usage()?.since(usage), fleet.log_sync_count());
+        Ok(RoundMeasurement::new(&outcome, used, synced.zip(syncs).map(|(after, before)| after - before)))
     }
 }
 
-/// Returns what shapes the requests; the protocol is that of the servers.
-pub(crate) fn shape(value_bytes: usize) -> Shape {
+/// The protocol is replaced later by that of the servers.
+pub(crate) fn request_options(value_bytes: usize) -> RequestOptions {
     let (ttl, token, replicas) = (None, None, 0);
-    Shape {
-        protocol: Protocol::Http,
+    RequestOptions {
+        protocol: LoadProtocol::Http,
         value_bytes,
         ttl,
         command: None,
         token,
         replicas,
-        timeout: TIMEOUT,
+        timeout: REQUEST_TIMEOUT,
     }
 }
 
-impl Round {
-    fn new(outcome: &Outcome, used: Usage, syncs: Option<f64>) -> Self {
-        let all = outcome.tally.all();
+impl RoundMeasurement {
+    fn new(outcome: &LoadResult, used: ProcessUsage, syncs: Option<f64>) -> Self {
+        let all = outcome.tally.combined_latencies();
         let us = |quantile| all.value_at_quantile(quantile) as f64 / 1e3;
         let failures = outcome.tally.failures.iter();
         Self {
-            requests_per_second: outcome.rate(),
+            requests_per_second: outcome.throughput(),
             p50_us: us(0.5),
             p99_us: us(0.99),
-            answers: outcome.tally.right() + outcome.tally.warmed_up,
+            answers: outcome.tally.success_count() + outcome.tally.warm_up_count,
             cpu_s: used.cpu_s,
-            written_bytes: used.written,
+            written_bytes: used.disk_written_bytes,
             syncs,
-            generator: outcome.generator,
-            machine_busy: outcome.machine,
+            generator: outcome.generator_cpus,
+            machine_busy: outcome.machine_busy,
             failures: failures.map(|(kind, failure)| (kind.clone(), failure.count)).collect(),
         }
     }
 }
 
-impl Row {
-    fn median(&self, value: impl Fn(&Round) -> f64) -> f64 {
+impl ComparisonRow {
+    fn median(&self, value: impl Fn(&RoundMeasurement) -> f64) -> f64 {
         median(self.rounds.iter().map(value).collect())
     }
 
-    /// Returns the sum of something over all rounds, for each answer.
-    fn per_answer(&self, value: impl Fn(&Round) -> f64) -> f64 {
-        let answers: u64 = self.rounds.iter().map(|round| round.answers).sum();
-        self.rounds.iter().map(value).sum::<f64>() / answers.max(1) as f64
+    /// Sums `value` over all rounds and divides by the number of responses.
+    fn mean_per_response(&self, value: impl Fn(&RoundMeasurement) -> f64) -> f64 {
+        let responses: u64 = self.rounds.iter().map(|round| round.answers).sum();
+        self.rounds.iter().map(value).sum::<f64>() / responses.max(1) as f64
     }
 
     fn to_text(&self, width: usize) -> String {
-        let latency = |us: f64| units::latency(units::whole(us * 1e3));
+        let latency = |us: f64| units::format_latency(units::round_to_u64(us * 1e3));
         let syncs: Option<f64> = self.rounds.iter().map(|round| round.syncs).sum();
-        let syncs = syncs.map(|_| digits3(self.per_answer(|it| it.syncs.unwrap_or_default())));
+        let syncs = syncs.map(|_| format_three_digits(self.mean_per_response(|it| it.syncs.unwrap_or_default())));
         format!(
             "{:<14} {:<width$} {:>10} {:>9} {:>9} {:>9} {:>9} {:>7} {:>6.0} %\n",
             self.load,
             self.servers,
-            grouped(units::whole(self.median(|it| it.requests_per_second))),
+            format_with_commas(units::round_to_u64(self.median(|it| it.requests_per_second))),
             latency(self.median(|it| it.p50_us)),
             latency(self.median(|it| it.p99_us)),
-            format!("{} us", digits3(1e6 * self.per_answer(|it| it.cpu_s))),
-            units::bytes(self.per_answer(|it| it.written_bytes as f64)),
+            format!("{} us", format_three_digits(1e6 * self.mean_per_response(|it| it.cpu_s))),
+            units::format_bytes(self.mean_per_response(|it| it.written_bytes as f64)),
             syncs.unwrap_or_else(|| "-".to_owned()),
             100.0 * self.median(|it| it.generator),
         )
     }
 
     /// Returns the per-round ratio to `other`: the median, and the range for rates.
-    fn ratio(&self, other: &Self, width: usize) -> String {
-        let quotients = |value: fn(&Round) -> f64| -> Vec<f64> {
+    fn format_ratio(&self, other: &Self, width: usize) -> String {
+        let quotients = |value: fn(&RoundMeasurement) -> f64| -> Vec<f64> {
             let pairs = self.rounds.iter().zip(&other.rounds);
             pairs.map(|(own, theirs)| value(own) / value(theirs).max(1e-9)).collect()
         };
         let rates = quotients(|it| it.requests_per_second);
-        let (least, most) = (
-            rates.iter().copied().fold(f64::MAX, f64::min),
-            rates.iter().copied().fold(0.0, f64::max),
-        );
-        let cpu = self.per_answer(|it| it.cpu_s) / other.per_answer(|it| it.cpu_s).max(1e-9);
+        let (least, most) = (rates.iter().copied().fold(f64::MAX, f64::min), rates.iter().copied().fold(0.0, f64::max));
+        let cpu = self.mean_per_response(|it| it.cpu_s) / other.mean_per_response(|it| it.cpu_s).max(1e-9);
         format!(
             "{:<14} {:<width$} {:>10} {:>9} {:>9} {:>9}   rates from {} to {}\n",
             "",
             format!("  {} times", self.servers),
-            digits3(median(rates)),
-            digits3(median(quotients(|it| it.p50_us))),
-            digits3(median(quotients(|it| it.p99_us))),
-            digits3(cpu),
-            digits3(least),
-            digits3(most),
+            format_three_digits(median(rates)),
+            format_three_digits(median(quotients(|it| it.p50_us))),
+            format_three_digits(median(quotients(|it| it.p99_us))),
+            format_three_digits(cpu),
+            format_three_digits(least),
+            format_three_digits(most),
         )
     }
 }
@@ -377,21 +368,21 @@ fn median(mut values: Vec<f64>) -> f64 {
     }
 }
 
-impl Comparison {
-    pub(crate) fn failed(&self) -> u64 {
+impl ComparisonReport {
+    pub(crate) fn failed_count(&self) -> u64 {
         let rounds = self.rows.iter().flat_map(|row| &row.rounds);
         rounds.flat_map(|round| &round.failures).map(|(_, count)| count).sum()
     }
 
     pub(crate) fn to_text(&self) -> String {
         let rounds = self.rows.iter().map(|row| row.rounds.len()).max().unwrap_or_default();
-        let latency = |us: f64| units::latency(units::whole(us * 1e3));
+        let latency = |us: f64| units::format_latency(units::round_to_u64(us * 1e3));
         let mut text = format!(
             "medians of {rounds} rounds of {} s; {} keys, values of {} bytes\n\
              the disk syncs 4 KiB in {} (p50), {} (p99)\n\n",
-            digits3(self.seconds_each),
-            grouped(self.keys),
-            grouped(self.value_bytes as u64),
+            format_three_digits(self.seconds_each),
+            format_with_commas(self.keys),
+            format_with_commas(self.value_bytes as u64),
             latency(self.disk.sync_p50_us),
             latency(self.disk.sync_p99_us),
         );
@@ -399,30 +390,22 @@ impl Comparison {
         let width = names.max().unwrap_or_default() + "   times".len();
         text += &format!(
             "{:<14} {:<width$} {:>10} {:>9} {:>9} {:>9} {:>9} {:>7} {:>8}\n",
-            "load",
-            "servers",
-            "requests/s",
-            "p50",
-            "p99",
-            "CPU/req",
-            "disk/req",
-            "syncs",
-            "load gen"
+            "load", "servers", "requests/s", "p50", "p99", "CPU/req", "disk/req", "syncs", "load gen"
         );
-        let mut first: Option<&Row> = None;
+        let mut first: Option<&ComparisonRow> = None;
         for row in &self.rows {
             let base = first.filter(|first| first.load == row.load);
             text += &row.to_text(width);
             match base {
-                Some(base) => text += &base.ratio(row, width),
+                Some(base) => text += &base.format_ratio(row, width),
                 None => first = Some(row),
             }
         }
         let mut failures = String::new();
         for row in &self.rows {
             for (what, count) in row.rounds.iter().flat_map(|round| &round.failures) {
-                let (load, servers, what) = (row.load, &row.servers, shown(what));
-                writeln!(failures, "  {load} {servers}: {} x {what}", grouped(*count))
+                let (load, servers, what) = (row.load, &row.servers, sanitize_for_terminal(what));
+                writeln!(failures, "  {load} {servers}: {} x {what}", format_with_commas(*count))
                     .expect("a string takes all");
             }
         }
@@ -433,9 +416,8 @@ impl Comparison {
     }
 }
 
-/// Returns the loads that there are, a line for each.
-fn list() -> String {
-    let line = |case: &Case| format!("  {:<14} {}", case.name, case.about);
+fn format_case_list() -> String {
+    let line = |case: &BenchmarkCase| format!("  {:<14} {}", case.name, case.description);
     case::CASES.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
@@ -443,14 +425,14 @@ fn list() -> String {
 mod tests {
     use super::*;
 
-    fn round(requests_per_second: f64, p50_us: f64, cpu_s: f64) -> Round {
-        Round {
+    fn sample_round(requests_per_second: f64, p50_us: f64, cpu_s: f64) -> RoundMeasurement {
+        RoundMeasurement {
             requests_per_second,
             p50_us,
             p99_us: 10.0 * p50_us,
-            answers: units::whole(requests_per_second),
+            answers: units::round_to_u64(requests_per_second),
             cpu_s,
-            written_bytes: 2048 * units::whole(requests_per_second),
+            written_bytes: 2048 * units::round_to_u64(requests_per_second),
             syncs: Some(requests_per_second / 20.0),
             generator: 0.25,
             machine_busy: 1.0,
@@ -458,29 +440,25 @@ mod tests {
         }
     }
 
-    fn comparison() -> Comparison {
-        let row = |servers: &str, rounds| Row {
-            load: "http-put",
-            servers: servers.to_owned(),
-            fleet: 0,
-            rounds,
-        };
+    fn sample_comparison() -> ComparisonReport {
+        let row =
+            |servers: &str, rounds| ComparisonRow { load: "http-put", servers: servers.to_owned(), fleet: 0, rounds };
         let ours = vec![
-            round(8_000.0, 1_000.0, 0.8),
-            round(16_000.0, 500.0, 1.6),
-            round(9_000.0, 900.0, 0.9),
+            sample_round(8_000.0, 1_000.0, 0.8),
+            sample_round(16_000.0, 500.0, 1.6),
+            sample_round(9_000.0, 900.0, 0.9),
         ];
         let mut theirs = vec![
-            round(2_000.0, 4_000.0, 0.8),
-            round(2_000.0, 4_000.0, 0.8),
-            round(3_000.0, 3_000.0, 1.2),
+            sample_round(2_000.0, 4_000.0, 0.8),
+            sample_round(2_000.0, 4_000.0, 0.8),
+            sample_round(3_000.0, 3_000.0, 1.2),
         ];
         theirs[2].syncs = None;
         theirs[0].failures.push(("503 \x07".to_owned(), 2));
-        Comparison {
+        ComparisonReport {
             version: "0.0.0",
             interrupted: false,
-            disk: Disk { sync_p50_us: 84.0, sync_p99_us: 300.0 },
+            disk: DiskSyncLatency { sync_p50_us: 84.0, sync_p99_us: 300.0 },
             keys: 10_000,
             value_bytes: 256,
             seconds_each: 4.0,
@@ -489,10 +467,9 @@ mod tests {
     }
 
     #[test]
-    fn people_read_medians_and_ratios_round_by_round() {
-        let text = comparison().to_text();
-        let lines: Vec<_> =
-            text.lines().map(|it| it.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
+    fn text_report_shows_medians_and_per_round_ratios() {
+        let text = sample_comparison().to_text();
+        let lines: Vec<_> = text.lines().map(|it| it.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
         for line in [
             "medians of 3 rounds of 4.00 s; 10,000 keys, values of 256 bytes",
             "the disk syncs 4 KiB in 84 us (p50), 300 us (p99)",
@@ -504,11 +481,11 @@ mod tests {
         ] {
             assert!(lines.iter().any(|it| it == line), "no {line:?} in\n{text}");
         }
-        assert_eq!(comparison().failed(), 2);
+        assert_eq!(sample_comparison().failed_count(), 2);
     }
 
     #[test]
-    fn medians_are_in_the_middle() {
+    fn median_is_the_middle_value() {
         assert_eq!(median(vec![3.0, 1.0, 2.0]), 2.0);
         assert_eq!(median(vec![4.0, 1.0, 2.0, 3.0]), 2.5);
         assert_eq!(median(Vec::new()), 0.0);

@@ -21,80 +21,75 @@ use rand::rngs::SmallRng;
 
 use crate::clock::{self, MILLISECOND, Nanos, SECOND};
 use crate::error::BenchError;
-use crate::keys::{InOrder, Keys, Zipf};
-use crate::machine::{self, Machine};
-use crate::tally::Tally;
-use crate::target::Target;
-use crate::units::{self, grouped};
-use crate::wire::{Protocol, Shape, Wire};
+use crate::keys::{KeyGenerator, SequentialKeys, ZipfSampler};
+use crate::machine::{self, CpuTimes};
+use crate::tally::RequestStats;
+use crate::target::LoadTarget;
+use crate::units::{self, format_with_commas};
+use crate::wire::{LoadProtocol, RequestCodec, RequestOptions};
 
 mod client;
 mod pace;
 mod worker;
 
-use client::Client;
-use pace::Pace;
-use worker::{Plan, Worker};
+use client::LoadClient;
+use pace::RequestSchedule;
+use worker::{LoadWorker, WorkerConfig};
 
-const ROUTES_INTERVAL: Nanos = SECOND;
-/// About so many points are in the plots of a load with a known length.
-const POINTS: u64 = 120;
-/// How many requests are sent together to fill servers, in the protocol that is made for that.
+const ROUTE_REFRESH_INTERVAL: Nanos = SECOND;
+/// Approximate number of points in the plots of a load of known length.
+const PLOT_POINTS: u64 = 120;
+/// Pipeline depth for prefilling over the Redis protocol.
 const FILL_DEPTH: usize = 16;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Load {
-    pub(crate) shape: Shape,
+pub(crate) struct LoadSpec {
+    pub(crate) options: RequestOptions,
     pub(crate) connections: usize,
-    /// How many requests each sends together.
-    pub(crate) depth: usize,
+    pub(crate) pipeline_depth: usize,
     pub(crate) threads: usize,
-    pub(crate) choice: Choice,
-    /// Which part of the requests are reads.
-    pub(crate) reads: f64,
+    pub(crate) distribution: KeyDistribution,
+    pub(crate) read_ratio: f64,
     /// Open-loop requests per second. `None`: closed loop.
     pub(crate) rate: Option<f64>,
     pub(crate) warm_up: Duration,
-    pub(crate) length: Length,
-    /// Whether it is right that keys are missing.
-    pub(crate) may_miss: bool,
+    pub(crate) limit: LoadLimit,
+    pub(crate) allow_misses: bool,
 }
 
-/// Which keys are asked for.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Choice {
-    /// So many, each as often as any other.
+pub(crate) enum KeyDistribution {
+    /// The number of keys.
     Uniform(u64),
-    /// So many, by Zipf's law with this exponent.
+    /// The number of keys, and the exponent.
     Zipf(u64, f64),
     /// Each of these once.
     Once(Range<u64>),
 }
 
-/// When a load ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Length {
+pub(crate) enum LoadLimit {
     Time(Duration),
     Requests(u64),
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Outcome {
-    pub(crate) tally: Tally,
-    /// From the end of the warm-up to the last answer.
-    pub(crate) took: Nanos,
-    pub(crate) points: Vec<Point>,
+pub(crate) struct LoadResult {
+    pub(crate) tally: RequestStats,
+    /// From the end of the warm-up to the last response.
+    pub(crate) elapsed: Nanos,
+    pub(crate) points: Vec<TimeSeriesPoint>,
     /// How many processors this program kept busy, and its busiest thread.
-    pub(crate) generator: f64,
-    pub(crate) busiest: f64,
+    pub(crate) generator_cpus: f64,
+    pub(crate) busiest_thread: f64,
     /// The fraction of the machine that was busy, with any process.
-    pub(crate) machine: f64,
-    pub(crate) is_cut: bool,
+    pub(crate) machine_busy: f64,
+    pub(crate) is_interrupted: bool,
 }
 
 /// What was seen from one tick to another.
 #[derive(Clone, Copy, Debug, PartialEq, serde::Serialize)]
-pub(crate) struct Point {
+pub(crate) struct TimeSeriesPoint {
     /// Seconds from the end of the warm-up to the end of this time.
     pub(crate) at_s: f64,
     pub(crate) requests_per_second: f64,
@@ -104,21 +99,21 @@ pub(crate) struct Point {
     pub(crate) max_us: f64,
 }
 
-impl Outcome {
-    /// Returns correct responses a second.
-    pub(crate) fn rate(&self) -> f64 {
-        self.tally.right() as f64 / clock::seconds(self.took.max(1))
+impl LoadResult {
+    /// Correct responses per second.
+    pub(crate) fn throughput(&self) -> f64 {
+        self.tally.success_count() as f64 / clock::to_seconds(self.elapsed.max(1))
     }
 }
 
-impl Point {
-    fn new(tally: &Tally, from: Nanos, to: Nanos) -> Self {
-        let all = tally.all();
+impl TimeSeriesPoint {
+    fn new(tally: &RequestStats, from: Nanos, to: Nanos) -> Self {
+        let all = tally.combined_latencies();
         let us = |quantile| all.value_at_quantile(quantile) as f64 / 1e3;
         Self {
-            at_s: clock::seconds(to),
-            requests_per_second: tally.right() as f64 / clock::seconds(to - from),
-            failed: tally.wrong(),
+            at_s: clock::to_seconds(to),
+            requests_per_second: tally.success_count() as f64 / clock::to_seconds(to - from),
+            failed: tally.failure_count(),
             p50_us: us(0.5),
             p99_us: us(0.99),
             max_us: us(1.0),
@@ -126,71 +121,71 @@ impl Point {
     }
 }
 
-impl Load {
+impl LoadSpec {
     /// Writes each key of `range` once, with as many clients. All are there afterwards, unless `stop` ended it.
-    pub(crate) fn fill(
+    pub(crate) fn prefill(
         &self,
         range: Range<u64>,
-        target: &Target,
+        target: &LoadTarget,
         stop: &AtomicBool,
-    ) -> Result<Outcome, BenchError> {
+    ) -> Result<LoadResult, BenchError> {
         let count = range.end - range.start;
-        let is_redis = self.shape.protocol == Protocol::Redis;
+        let is_redis = self.options.protocol == LoadProtocol::Redis;
         let once = Self {
-            depth: if is_redis { self.depth.max(FILL_DEPTH) } else { self.depth },
-            choice: Choice::Once(range),
-            reads: 0.0,
+            pipeline_depth: if is_redis { self.pipeline_depth.max(FILL_DEPTH) } else { self.pipeline_depth },
+            distribution: KeyDistribution::Once(range),
+            read_ratio: 0.0,
             rate: None,
             warm_up: Duration::ZERO,
-            length: Length::Requests(u64::MAX),
+            limit: LoadLimit::Requests(u64::MAX),
             ..self.clone()
         };
         let filled = once.run(target, stop, |_| {})?;
-        if filled.is_cut || filled.tally.right() == count {
+        if filled.is_interrupted || filled.tally.success_count() == count {
             return Ok(filled);
         }
         let mut what = format!(
             "only {} of {} keys could be written at {}",
-            grouped(filled.tally.right()),
-            grouped(count),
+            format_with_commas(filled.tally.success_count()),
+            format_with_commas(count),
             target.endpoints.iter().map(|it| it.name.as_str()).collect::<Vec<_>>().join(", ")
         );
         for (kind, failure) in &filled.tally.failures {
-            let (kind, example) = (units::shown(kind), units::shown(&failure.example));
-            what += &format!("\n    {} x {kind}: {example}", grouped(failure.count));
+            let (kind, example) = (units::sanitize_for_terminal(kind), units::sanitize_for_terminal(&failure.example));
+            what += &format!("\n    {} x {kind}: {example}", format_with_commas(failure.count));
         }
         Err(BenchError::unavailable(what, "check that the servers are healthy, then try again"))
     }
 
-    /// Puts the load on `target` until its end, or until `stop`. `watch` is told of each point.
+    /// Runs the load on `target` until it ends or `stop` is set. `watch` receives each sample.
     pub(crate) fn run(
         &self,
-        target: &Target,
+        target: &LoadTarget,
         stop: &AtomicBool,
-        mut watch: impl FnMut(&Point),
-    ) -> Result<Outcome, BenchError> {
-        let wires = target.endpoints.iter().map(|endpoint| Wire::new(&self.shape, &endpoint.name));
+        mut watch: impl FnMut(&TimeSeriesPoint),
+    ) -> Result<LoadResult, BenchError> {
+        let wires = target.endpoints.iter().map(|endpoint| RequestCodec::new(&self.options, &endpoint.name));
         let wires: Vec<_> = wires.collect();
-        let gathered = Mutex::new(Tally::new());
-        let plan = Plan {
+        let gathered = Mutex::new(RequestStats::new());
+        let plan = WorkerConfig {
             target,
-            wires: &wires,
-            depth: self.depth,
-            reads: self.reads,
-            may_miss: self.may_miss,
-            timeout: clock::nanos(self.shape.timeout),
-            gathered: &gathered,
-            tick: self.tick(),
+            codecs: &wires,
+            pipeline_depth: self.pipeline_depth,
+            read_ratio: self.read_ratio,
+            allow_misses: self.allow_misses,
+            timeout: clock::to_nanos(self.options.timeout),
+            shared_tally: &gathered,
+            tick: self.sample_interval(),
             stop,
         };
-        let pace = self.pace(clock::now());
-        let workers = (0..self.threads).map(|thread| self.worker(plan, &pace, thread));
+        let pace = self.request_schedule(clock::now());
+        let workers = (0..self.threads).map(|thread| self.build_worker(plan, &pace, thread));
         let workers = workers.collect::<io::Result<Vec<_>>>().map_err(|error| {
             let what = format!("{} clients cannot connect: {error}", self.connections);
             BenchError::unexpected(what, "try fewer --connections, or allow more files: ulimit -n")
         })?;
-        let (machine, cpu) = (Machine::now(), clock::process_cpu());
-        let mut gathering = Collector::new(&gathered, pace.measured, plan.tick);
+        let (machine, cpu) = (CpuTimes::now(), clock::process_cpu_time());
+        let mut gathering = SampleCollector::new(&gathered, pace.measure_from, plan.tick);
         let ended = thread::scope(|scope| {
             let (end, ends) = mpsc::channel();
             for worker in workers {
@@ -201,151 +196,151 @@ impl Load {
             drop(end);
             let mut ended = Vec::new();
             loop {
-                let rest = Duration::from_nanos(gathering.next.saturating_sub(clock::now()));
+                let rest = Duration::from_nanos(gathering.next_sample.saturating_sub(clock::now()));
                 match ends.recv_timeout(rest) {
                     Ok(cpu) => ended.push(cpu),
                     Err(RecvTimeoutError::Disconnected) => return ended,
                     Err(RecvTimeoutError::Timeout) => {
-                        gathering.sample(target, &self.shape, &mut watch);
+                        gathering.sample(target, &self.options, &mut watch);
                     }
                 }
             }
         });
-        let wall = clock::seconds(clock::now() - pace.begins).max(1e-9);
-        let (tally, points) = gathering.end();
+        let wall = clock::to_seconds(clock::now() - pace.start).max(1e-9);
+        let (tally, points) = gathering.finish();
         let ended = ended.into_iter().collect::<io::Result<Vec<_>>>().map_err(|error| {
-            BenchError::unexpected(
-                format!("a thread cannot poll its connections: {error}"),
-                "try again",
-            )
+            BenchError::unexpected(format!("a thread cannot poll its connections: {error}"), "try again")
         })?;
-        Ok(Outcome {
-            took: tally.last.saturating_sub(pace.measured),
+        Ok(LoadResult {
+            elapsed: tally.last_response.saturating_sub(pace.measure_from),
             tally,
             points,
-            generator: clock::seconds(clock::process_cpu() - cpu) / wall,
-            busiest: clock::seconds(ended.into_iter().max().unwrap_or_default()) / wall,
-            machine: machine::busy_since(machine),
-            is_cut: stop.load(Ordering::Relaxed),
+            generator_cpus: clock::to_seconds(clock::process_cpu_time() - cpu) / wall,
+            busiest_thread: clock::to_seconds(ended.into_iter().max().unwrap_or_default()) / wall,
+            machine_busy: machine::busy_fraction_since(machine),
+            is_interrupted: stop.load(Ordering::Relaxed),
         })
     }
 
-    /// Returns the sampling interval, for the plots and the live status line.
-    fn tick(&self) -> Nanos {
-        let Length::Time(time) = self.length else { return SECOND / 2 };
-        let tick = clock::nanos(time) / POINTS / (100 * MILLISECOND) * (100 * MILLISECOND);
+    fn sample_interval(&self) -> Nanos {
+        let LoadLimit::Time(time) = self.limit else { return SECOND / 2 };
+        let tick = clock::to_nanos(time) / PLOT_POINTS / (100 * MILLISECOND) * (100 * MILLISECOND);
         tick.clamp(100 * MILLISECOND, 60 * SECOND)
     }
 
-    /// Returns when requests are due: for one thread of several, its own part of them.
-    fn pace(&self, begins: Nanos) -> Pace {
-        let measured = begins + clock::nanos(self.warm_up);
-        let (ends, left) = match self.length {
-            Length::Time(time) => (measured + clock::nanos(time), u64::MAX),
-            Length::Requests(count) => (u64::MAX, count),
+    /// Returns one thread's share of the request schedule.
+    fn request_schedule(&self, start: Nanos) -> RequestSchedule {
+        let measure_from = start + clock::to_nanos(self.warm_up);
+        let (end, remaining) = match self.limit {
+            LoadLimit::Time(time) => (measure_from + clock::to_nanos(time), u64::MAX),
+            LoadLimit::Requests(count) => (u64::MAX, count),
         };
         let interval = self.rate.map(|rate| SECOND as f64 / rate);
-        Pace { begins, measured, ends, interval, left, taken: 0 }
+        RequestSchedule { start, measure_from, end, interval, remaining, taken: 0 }
     }
 
-    /// Makes thread number `thread`, with its part of the clients and of the requests.
-    fn worker<'a>(&self, plan: Plan<'a>, pace: &Pace, thread: usize) -> io::Result<Worker<'a>> {
+    /// Builds the worker of thread number `thread`, with its share of clients and requests.
+    fn build_worker<'a>(
+        &self,
+        plan: WorkerConfig<'a>,
+        pace: &RequestSchedule,
+        thread: usize,
+    ) -> io::Result<LoadWorker<'a>> {
         let servers = &plan.target.endpoints;
         let (first, threads) = (thread as u64, self.threads as u64);
         let links = if plan.target.leaders.is_some() { servers.len() } else { 1 };
         let mut clients = Vec::new();
         for number in (thread..self.connections).step_by(self.threads) {
-            let mut client = Client::default();
+            let mut client = LoadClient::default();
             for link in 0..links {
                 let server = (number + link) % servers.len();
                 let token = Token(clients.len() * links + link);
-                client.add_link(server, servers[server].clone(), token);
+                client.add_connection(server, servers[server].clone(), token);
             }
             clients.push(client);
         }
-        let part = Pace {
+        let part = RequestSchedule {
             // Threads take turns in an open loop.
-            begins: pace.begins + pace.interval.map_or(0, |it| units::whole(it * thread as f64)),
+            start: pace.start + pace.interval.map_or(0, |it| units::round_to_u64(it * thread as f64)),
             interval: pace.interval.map(|interval| interval * self.threads as f64),
-            left: pace.left / threads + u64::from(first < pace.left % threads),
+            remaining: pace.remaining / threads + u64::from(first < pace.remaining % threads),
             ..pace.clone()
         };
-        let keys = match &self.choice {
-            Choice::Uniform(count) => Keys::Uniform(*count),
-            Choice::Zipf(count, exponent) => Keys::Zipf(Zipf::new(*count, *exponent)),
-            Choice::Once(range) => {
-                Keys::InOrder(InOrder::new(range.clone(), thread, self.threads, servers.len()))
+        let keys = match &self.distribution {
+            KeyDistribution::Uniform(count) => KeyGenerator::Uniform(*count),
+            KeyDistribution::Zipf(count, exponent) => KeyGenerator::Zipf(ZipfSampler::new(*count, *exponent)),
+            KeyDistribution::Once(range) => {
+                KeyGenerator::Sequential(SequentialKeys::new(range.clone(), thread, self.threads, servers.len()))
             }
         };
         // The same keys in each run, so that all servers have the same work.
         let random = SmallRng::seed_from_u64(first);
-        Worker::new(plan, part, (keys, random), (clients, links))
+        LoadWorker::new(plan, part, (keys, random), (clients, links))
     }
 }
 
-/// Collects the threads' counts at each tick.
 #[derive(Debug)]
-struct Collector<'a> {
-    gathered: &'a Mutex<Tally>,
-    measured: Nanos,
+struct SampleCollector<'a> {
+    shared_tally: &'a Mutex<RequestStats>,
+    measure_from: Nanos,
     tick: Nanos,
-    /// When to look next: half a tick after the threads have handed over.
-    next: Nanos,
-    /// Up to when points are made, from the end of the warm-up.
-    seen: Nanos,
-    routes_asked: Nanos,
-    sum: Tally,
-    points: Vec<Point>,
+    /// Half a tick after the threads have published their counts.
+    next_sample: Nanos,
+    /// Measured from the end of the warm-up.
+    sampled_until: Nanos,
+    routes_refreshed: Nanos,
+    total: RequestStats,
+    points: Vec<TimeSeriesPoint>,
 }
 
-impl<'a> Collector<'a> {
-    fn new(gathered: &'a Mutex<Tally>, measured: Nanos, tick: Nanos) -> Self {
+impl<'a> SampleCollector<'a> {
+    fn new(shared_tally: &'a Mutex<RequestStats>, measure_from: Nanos, tick: Nanos) -> Self {
         Self {
-            gathered,
-            measured,
+            shared_tally,
+            measure_from,
             tick,
-            next: measured + tick + tick / 2,
-            seen: 0,
-            routes_asked: clock::now(),
-            sum: Tally::new(),
+            next_sample: measure_from + tick + tick / 2,
+            sampled_until: 0,
+            routes_refreshed: clock::now(),
+            total: RequestStats::new(),
             points: Vec::new(),
         }
     }
 
     /// Adds a point for the last interval, and refreshes the routing.
-    fn sample(&mut self, target: &Target, shape: &Shape, watch: &mut impl FnMut(&Point)) {
+    fn sample(&mut self, target: &LoadTarget, shape: &RequestOptions, watch: &mut impl FnMut(&TimeSeriesPoint)) {
         let now = clock::now();
-        let whole_ticks = (now - self.measured - self.tick / 2) / self.tick * self.tick;
-        let point = self.take(whole_ticks);
+        let whole_ticks = (now - self.measure_from - self.tick / 2) / self.tick * self.tick;
+        let point = self.take_point(whole_ticks);
         watch(&point);
-        self.next = self.measured + whole_ticks + self.tick + self.tick / 2;
-        if self.routes_asked + ROUTES_INTERVAL <= now {
-            target.refresh(shape);
-            self.routes_asked = now;
+        self.next_sample = self.measure_from + whole_ticks + self.tick + self.tick / 2;
+        if self.routes_refreshed + ROUTE_REFRESH_INTERVAL <= now {
+            target.refresh_leaders(shape);
+            self.routes_refreshed = now;
         }
     }
 
-    fn take(&mut self, until: Nanos) -> Point {
-        let mut gathered = self.gathered.lock().unwrap_or_else(PoisonError::into_inner);
-        let point = Point::new(&gathered, self.seen, until);
-        self.sum.add(&gathered);
+    fn take_point(&mut self, until: Nanos) -> TimeSeriesPoint {
+        let mut gathered = self.shared_tally.lock().unwrap_or_else(PoisonError::into_inner);
+        let point = TimeSeriesPoint::new(&gathered, self.sampled_until, until);
+        self.total.merge(&gathered);
         gathered.clear();
         self.points.push(point);
-        self.seen = until;
+        self.sampled_until = until;
         point
     }
 
-    /// Adds what came since the last look.
-    fn end(mut self) -> (Tally, Vec<Point>) {
-        let last = self.gathered.lock().unwrap_or_else(PoisonError::into_inner).last;
-        let until = last.saturating_sub(self.measured);
+    /// Includes what arrived since the last sample.
+    fn finish(mut self) -> (RequestStats, Vec<TimeSeriesPoint>) {
+        let last = self.shared_tally.lock().unwrap_or_else(PoisonError::into_inner).last_response;
+        let until = last.saturating_sub(self.measure_from);
         // What is left of a tick may be too short for a rate that means something.
-        let is_point = self.seen + self.tick / 2 <= until;
-        self.take(until.max(self.seen + 1));
+        let is_point = self.sampled_until + self.tick / 2 <= until;
+        self.take_point(until.max(self.sampled_until + 1));
         if !is_point {
             self.points.pop();
         }
-        (self.sum, self.points)
+        (self.total, self.points)
     }
 }
 
@@ -360,14 +355,13 @@ mod tests {
     use std::sync::mpsc::RecvTimeoutError;
 
     use super::*;
-    use crate::target::{Endpoint, Route};
-    use crate::wire::redis::{Reply, reply};
+    use crate::target::{RoutingMode, ServerEndpoint};
+    use crate::wire::redis::{BorrowedRedisReply, parse_reply};
 
-    type Store = Arc<Mutex<BTreeMap<Vec<u8>, Vec<u8>>>>;
+    type MockRedisStore = Arc<Mutex<BTreeMap<Vec<u8>, Vec<u8>>>>;
 
-    /// A misbehaviour of the mock server.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    enum Quirk {
+    enum MockServerFault {
         None,
         /// The request with this number is answered a second later, and all others behind it.
         Stalls(u64),
@@ -377,27 +371,27 @@ mod tests {
         Forges,
     }
 
-    /// A little server that speaks the Redis protocol. It ends with the test's process.
-    fn serve(quirk: Quirk) -> (Target, Store) {
+    /// The server ends with the test's process.
+    fn spawn_mock_redis(quirk: MockServerFault) -> (LoadTarget, MockRedisStore) {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("it has one");
-        let store = Store::default();
+        let store = MockRedisStore::default();
         let (shared, served) = (Arc::clone(&store), Arc::new(Mutex::new(0)));
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let (store, served) = (Arc::clone(&shared), Arc::clone(&served));
-                thread::spawn(move || drop(round_trip(stream, &store, &served, quirk)));
+                thread::spawn(move || drop(serve_mock_connection(stream, &store, &served, quirk)));
             }
         });
-        let endpoint = Endpoint { name: address.to_string(), address, tls: None };
-        (Target::routed(vec![endpoint], Route::Any, &shape()).expect("no questions"), store)
+        let endpoint = ServerEndpoint { name: address.to_string(), address, tls: None };
+        (LoadTarget::with_routing(vec![endpoint], RoutingMode::Any, &default_options()).expect("no questions"), store)
     }
 
-    fn round_trip(
+    fn serve_mock_connection(
         mut stream: TcpStream,
         store: &Mutex<BTreeMap<Vec<u8>, Vec<u8>>>,
         served: &Mutex<u64>,
-        quirk: Quirk,
+        quirk: MockServerFault,
     ) -> io::Result<()> {
         let (mut received, mut buffer) = (Vec::new(), [0; 4096]);
         loop {
@@ -406,22 +400,22 @@ mod tests {
                 return Ok(());
             }
             received.extend_from_slice(&buffer[..length]);
-            let mut answers = Vec::new();
-            while let Some((Reply::List(words), length)) =
-                reply(&received, 0).expect("good requests")
+            let mut responses = Vec::new();
+            while let Some((BorrowedRedisReply::Array(words), length)) =
+                parse_reply(&received, 0).expect("good requests")
             {
                 let word = |at: usize| match words.get(at) {
-                    Some(Reply::Bulk(Some(word))) => word.to_vec(),
+                    Some(BorrowedRedisReply::Bulk(Some(word))) => word.to_vec(),
                     _ => Vec::new(),
                 };
                 let (name, key, value) = (word(0), word(1), word(2));
                 received.drain(..length);
                 let mut served = served.lock().expect("a count");
                 *served += 1;
-                if quirk == Quirk::HangsUp(*served) {
+                if quirk == MockServerFault::HangsUp(*served) {
                     return Ok(());
                 }
-                if quirk == Quirk::Stalls(*served) {
+                if quirk == MockServerFault::Stalls(*served) {
                     // Nobody sends anything here: it takes a second.
                     let (_sender, nothing) = mpsc::channel::<()>();
                     let second = Duration::from_secs(1);
@@ -431,29 +425,29 @@ mod tests {
                 match &name[..] {
                     b"SET" => {
                         store.insert(key, value);
-                        answers.extend_from_slice(b"+OK\r\n");
+                        responses.extend_from_slice(b"+OK\r\n");
                     }
                     b"GET" => match store.get(&key) {
-                        None => answers.extend_from_slice(b"$-1\r\n"),
+                        None => responses.extend_from_slice(b"$-1\r\n"),
                         Some(value) => {
-                            let first = if quirk == Quirk::Forges { b'x' } else { value[0] };
-                            write!(answers, "${}\r\n", value.len())?;
-                            answers.push(first);
-                            answers.extend_from_slice(&value[1..]);
-                            answers.extend_from_slice(b"\r\n");
+                            let first = if quirk == MockServerFault::Forges { b'x' } else { value[0] };
+                            write!(responses, "${}\r\n", value.len())?;
+                            responses.push(first);
+                            responses.extend_from_slice(&value[1..]);
+                            responses.extend_from_slice(b"\r\n");
                         }
                     },
-                    _ => answers.extend_from_slice(b":1\r\n"),
+                    _ => responses.extend_from_slice(b":1\r\n"),
                 }
             }
-            stream.write_all(&answers)?;
+            stream.write_all(&responses)?;
         }
     }
 
-    fn shape() -> Shape {
-        Shape {
+    fn default_options() -> RequestOptions {
+        RequestOptions {
             command: None,
-            protocol: Protocol::Redis,
+            protocol: LoadProtocol::Redis,
             value_bytes: 100,
             ttl: None,
             token: None,
@@ -462,131 +456,127 @@ mod tests {
         }
     }
 
-    fn load() -> Load {
-        Load {
-            shape: shape(),
+    fn default_load() -> LoadSpec {
+        LoadSpec {
+            options: default_options(),
             connections: 4,
-            depth: 3,
+            pipeline_depth: 3,
             threads: 2,
-            choice: Choice::Uniform(500),
-            reads: 0.5,
+            distribution: KeyDistribution::Uniform(500),
+            read_ratio: 0.5,
             rate: None,
             warm_up: Duration::ZERO,
-            length: Length::Requests(2_000),
-            may_miss: false,
+            limit: LoadLimit::Requests(2_000),
+            allow_misses: false,
         }
     }
 
     #[track_caller]
-    fn run(load: &Load, target: &Target) -> Outcome {
+    fn run_load(load: &LoadSpec, target: &LoadTarget) -> LoadResult {
         load.run(target, &AtomicBool::new(false), |_| {}).expect("it runs")
     }
 
     #[track_caller]
-    fn fill(target: &Target) -> Outcome {
-        load().fill(0..500, target, &AtomicBool::new(false)).expect("all are written")
+    fn prefill_target(target: &LoadTarget) -> LoadResult {
+        default_load().prefill(0..500, target, &AtomicBool::new(false)).expect("all are written")
     }
 
     #[test]
-    fn a_load_fills_asks_and_counts_every_request() {
-        let (target, store) = serve(Quirk::None);
-        let filled = fill(&target);
-        assert_eq!((filled.tally.writes.len(), filled.tally.wrong()), (500, 0));
+    fn load_prefills_and_counts_every_request() {
+        let (target, store) = spawn_mock_redis(MockServerFault::None);
+        let filled = prefill_target(&target);
+        assert_eq!((filled.tally.writes.len(), filled.tally.failure_count()), (500, 0));
         assert_eq!(store.lock().expect("a store").len(), 500);
-        let shape = Shape { replicas: 1, ..shape() };
-        for load in
-            [load(), Load { shape, ..load() }, Load { choice: Choice::Zipf(500, 0.99), ..load() }]
-        {
-            let outcome = run(&load, &target);
-            assert_eq!((outcome.tally.right(), outcome.tally.wrong()), (2_000, 0));
+        let options = RequestOptions { replicas: 1, ..default_options() };
+        for load in [
+            default_load(),
+            LoadSpec { options, ..default_load() },
+            LoadSpec { distribution: KeyDistribution::Zipf(500, 0.99), ..default_load() },
+        ] {
+            let outcome = run_load(&load, &target);
+            assert_eq!((outcome.tally.success_count(), outcome.tally.failure_count()), (2_000, 0));
             assert!((850..=1_150).contains(&outcome.tally.reads.len()), "half of them are reads");
-            assert!(0.0 < outcome.rate() && 0.0 < outcome.generator && !outcome.is_cut);
+            assert!(0.0 < outcome.throughput() && 0.0 < outcome.generator_cpus && !outcome.is_interrupted);
         }
     }
 
     #[test]
-    fn missing_keys_and_other_values_are_failures() {
-        let (target, _) = serve(Quirk::None);
-        let reads = Load { reads: 1.0, length: Length::Requests(100), ..load() };
-        let missing = run(&reads, &target).tally;
-        assert_eq!((missing.right(), missing.failures["no such key"].count), (0, 100));
-        let allowed = run(&Load { may_miss: true, ..reads.clone() }, &target).tally;
-        assert_eq!((allowed.right(), allowed.absent, allowed.wrong()), (100, 100, 0));
-        let (target, _) = serve(Quirk::Forges);
-        fill(&target);
-        let forged = run(&reads, &target).tally;
-        assert_eq!((forged.right(), forged.wrong()), (0, 100));
-        assert_eq!(
-            forged.failures.keys().collect::<Vec<_>>(),
-            ["a value that differs from the one written"]
-        );
+    fn missing_keys_and_wrong_values_are_failures() {
+        let (target, _) = spawn_mock_redis(MockServerFault::None);
+        let reads = LoadSpec { read_ratio: 1.0, limit: LoadLimit::Requests(100), ..default_load() };
+        let missing = run_load(&reads, &target).tally;
+        assert_eq!((missing.success_count(), missing.failures["no such key"].count), (0, 100));
+        let allowed = run_load(&LoadSpec { allow_misses: true, ..reads.clone() }, &target).tally;
+        assert_eq!((allowed.success_count(), allowed.misses, allowed.failure_count()), (100, 100, 0));
+        let (target, _) = spawn_mock_redis(MockServerFault::Forges);
+        prefill_target(&target);
+        let forged = run_load(&reads, &target).tally;
+        assert_eq!((forged.success_count(), forged.failure_count()), (0, 100));
+        assert_eq!(forged.failures.keys().collect::<Vec<_>>(), ["a value that differs from the one written"]);
     }
 
     #[test]
-    fn a_connection_that_ends_fails_its_requests_alone() {
-        let (target, _) = serve(Quirk::HangsUp(50));
-        let outcome = run(&Load { reads: 0.0, ..load() }, &target);
-        let lost = outcome.tally.wrong();
+    fn closed_connection_fails_only_its_own_requests() {
+        let (target, _) = spawn_mock_redis(MockServerFault::HangsUp(50));
+        let outcome = run_load(&LoadSpec { read_ratio: 0.0, ..default_load() }, &target);
+        let lost = outcome.tally.failure_count();
         assert!((1..=3).contains(&lost), "a batch has three: {:?}", outcome.tally.failures);
-        assert_eq!(outcome.tally.right() + lost, 2_000);
+        assert_eq!(outcome.tally.success_count() + lost, 2_000);
     }
 
     #[test]
-    fn an_open_loop_shows_a_second_in_which_nothing_moved() {
-        let (target, _) = serve(Quirk::Stalls(40));
-        let outcome = run(
-            &Load {
-                reads: 0.0,
-                depth: 1,
+    fn open_loop_latency_includes_a_server_stall() {
+        let (target, _) = spawn_mock_redis(MockServerFault::Stalls(40));
+        let outcome = run_load(
+            &LoadSpec {
+                read_ratio: 0.0,
+                pipeline_depth: 1,
                 threads: 1,
                 rate: Some(200.0),
-                length: Length::Time(Duration::from_millis(1_200)),
-                ..load()
+                limit: LoadLimit::Time(Duration::from_millis(1_200)),
+                ..default_load()
             },
             &target,
         );
         // Only four clients wait, but every request due in that second counts with its full delay.
         let late = outcome.tally.writes.count_between(300 * MILLISECOND, u64::MAX / 2);
-        assert_eq!((outcome.tally.right(), outcome.tally.wrong()), (240, 0));
+        assert_eq!((outcome.tally.success_count(), outcome.tally.failure_count()), (240, 0));
         assert!(130 < late, "{late} were late");
         assert!(900 * MILLISECOND < outcome.tally.writes.value_at_quantile(0.999));
     }
 
     #[test]
-    fn requests_that_never_could_be_sent_are_failures() {
-        let (target, _) = serve(Quirk::Stalls(1));
-        let shape = Shape { timeout: Duration::from_millis(200), ..shape() };
-        let length = Length::Time(Duration::from_millis(100));
-        let load = Load { shape, reads: 0.0, depth: 1, rate: Some(1_000.0), length, ..load() };
-        let tally = run(&load, &target).tally;
-        assert_eq!(tally.right() + tally.wrong(), 100, "{:?}", tally.failures);
+    fn unsent_requests_count_as_failures() {
+        let (target, _) = spawn_mock_redis(MockServerFault::Stalls(1));
+        let options = RequestOptions { timeout: Duration::from_millis(200), ..default_options() };
+        let limit = LoadLimit::Time(Duration::from_millis(100));
+        let load =
+            LoadSpec { options, read_ratio: 0.0, pipeline_depth: 1, rate: Some(1_000.0), limit, ..default_load() };
+        let tally = run_load(&load, &target).tally;
+        assert_eq!(tally.success_count() + tally.failure_count(), 100, "{:?}", tally.failures);
         assert!(tally.failures.contains_key("no response within 200 ms"), "{:?}", tally.failures);
         assert!(tally.failures.contains_key("never sent"), "{:?}", tally.failures);
     }
 
     #[test]
-    fn points_follow_each_other_and_hold_all_answers() {
-        let (target, _) = serve(Quirk::None);
+    fn samples_are_contiguous_and_cover_all_responses() {
+        let (target, _) = spawn_mock_redis(MockServerFault::None);
         let time = Duration::from_millis(500);
         let warm_up = Duration::from_millis(50);
-        let load = Load { reads: 0.0, length: Length::Time(time), warm_up, ..load() };
+        let load = LoadSpec { read_ratio: 0.0, limit: LoadLimit::Time(time), warm_up, ..default_load() };
         let mut seen = Vec::new();
         let outcome = load.run(&target, &AtomicBool::new(false), |point| seen.push(*point));
         let outcome = outcome.expect("it runs");
         assert!(outcome.points.starts_with(&seen) && !outcome.points.is_empty());
-        assert!(
-            outcome.points.is_sorted_by(|one, next| one.at_s < next.at_s),
-            "{:?}",
-            outcome.points
-        );
+        assert!(outcome.points.is_sorted_by(|one, next| one.at_s < next.at_s), "{:?}", outcome.points);
     }
 
     #[test]
     fn load_ends_when_interrupted() {
-        let (target, _) = serve(Quirk::None);
-        let endless = Load { length: Length::Requests(u64::MAX), reads: 0.0, ..load() };
+        let (target, _) = spawn_mock_redis(MockServerFault::None);
+        let endless = LoadSpec { limit: LoadLimit::Requests(u64::MAX), read_ratio: 0.0, ..default_load() };
         let stop = AtomicBool::new(false);
         let outcome = endless.run(&target, &stop, |_| stop.store(true, Ordering::Relaxed));
-        assert!(outcome.expect("it runs").is_cut);
+        assert!(outcome.expect("it runs").is_interrupted);
     }
 }

@@ -17,81 +17,76 @@ use std::time::Duration;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Registry, Token};
 use rustix::time::{
-    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
-    timerfd_settime,
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
 };
 
 use crate::clock::{self, Nanos, SECOND};
 use crate::units;
 
-/// When requests of one thread are due.
 #[derive(Clone, Debug)]
-pub(crate) struct Pace {
-    pub(crate) begins: Nanos,
-    /// From when on requests count.
-    pub(crate) measured: Nanos,
+pub(crate) struct RequestSchedule {
+    pub(crate) start: Nanos,
+    /// The end of the warm-up.
+    pub(crate) measure_from: Nanos,
     /// No request is due from then on.
-    pub(crate) ends: Nanos,
+    pub(crate) end: Nanos,
     /// In an open loop: the time from one request to the next.
     pub(crate) interval: Option<f64>,
-    /// How many requests that count are still to be sent.
-    pub(crate) left: u64,
-    /// How many were taken.
+    /// Measured requests still to send.
+    pub(crate) remaining: u64,
     pub(crate) taken: u64,
 }
 
-impl Pace {
+impl RequestSchedule {
     /// Returns when the next request is due, which may have been long ago. In a closed loop that is now.
-    pub(crate) fn due(&self, now: Nanos) -> Nanos {
+    pub(crate) fn next_due(&self, now: Nanos) -> Nanos {
         match self.interval {
             None => now,
-            Some(interval) => self.begins + units::whole(interval * self.taken as f64),
+            Some(interval) => self.start + units::round_to_u64(interval * self.taken as f64),
         }
     }
 
-    pub(crate) fn is_over(&self, now: Nanos) -> bool {
-        self.left == 0 || self.ends <= self.due(now)
+    pub(crate) fn is_finished(&self, now: Nanos) -> bool {
+        self.remaining == 0 || self.end <= self.next_due(now)
     }
 
-    /// Takes the next request, if one is due. Returns since when.
-    pub(crate) fn take(&mut self, now: Nanos) -> Option<Nanos> {
-        let due = self.due(now);
-        if now < due || self.is_over(now) {
+    /// Takes the next request if it is due, and returns its due time.
+    pub(crate) fn take_due(&mut self, now: Nanos) -> Option<Nanos> {
+        let due = self.next_due(now);
+        if now < due || self.is_finished(now) {
             return None;
         }
         self.taken += 1;
-        if self.measured <= due {
-            self.left -= 1;
+        if self.measure_from <= due {
+            self.remaining -= 1;
         }
         Some(due)
     }
 
-    /// Returns how many requests that count were due before `now` and were not taken.
-    pub(crate) fn unsent(&self, now: Nanos) -> u64 {
+    /// Counts the measured requests that were due before `now` and not taken.
+    pub(crate) fn overdue_count(&self, now: Nanos) -> u64 {
         let Some(interval) = self.interval else { return 0 };
-        let due_before =
-            |time: Nanos| units::whole((time.saturating_sub(self.begins) as f64 / interval).ceil());
-        let due = due_before(now.min(self.ends));
-        due.saturating_sub(self.taken.max(due_before(self.measured))).min(self.left)
+        let due_before = |time: Nanos| units::round_to_u64((time.saturating_sub(self.start) as f64 / interval).ceil());
+        let due = due_before(now.min(self.end));
+        due.saturating_sub(self.taken.max(due_before(self.measure_from))).min(self.remaining)
     }
 }
 
-/// The timer's name among the connections.
-pub(super) const TIMER: Token = Token(usize::MAX);
+pub(super) const TIMER_TOKEN: Token = Token(usize::MAX);
 
 #[derive(Debug)]
-pub(super) struct Poller {
+pub(super) struct SocketPoller {
     poll: Poll,
     /// The wait for events is counted in milliseconds, which is too coarse for requests that are due.
     timer: OwnedFd,
 }
 
-impl Poller {
+impl SocketPoller {
     pub(super) fn new() -> io::Result<Self> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let timer = timerfd_create(TimerfdClockId::Monotonic, flags)?;
         let poll = Poll::new()?;
-        poll.registry().register(&mut SourceFd(&timer.as_raw_fd()), TIMER, Interest::READABLE)?;
+        poll.registry().register(&mut SourceFd(&timer.as_raw_fd()), TIMER_TOKEN, Interest::READABLE)?;
         Ok(Self { poll, timer })
     }
 
@@ -100,12 +95,7 @@ impl Poller {
     }
 
     /// Waits for events until `latest`, or until `due` if that is before.
-    pub(super) fn wait(
-        &mut self,
-        events: &mut Events,
-        due: Option<Nanos>,
-        latest: Nanos,
-    ) -> io::Result<()> {
+    pub(super) fn wait(&mut self, events: &mut Events, due: Option<Nanos>, latest: Nanos) -> io::Result<()> {
         if let Some(due) = due.filter(|due| *due < latest) {
             let part = |nanos: Nanos| nanos.cast_signed();
             let it_value = Timespec { tv_sec: part(due / SECOND), tv_nsec: part(due % SECOND) };
@@ -125,46 +115,46 @@ impl Poller {
 mod tests {
     use super::*;
     use crate::clock::{MILLISECOND, SECOND};
-    use crate::tally::Tally;
+    use crate::tally::RequestStats;
 
-    fn pace(per_second: Option<f64>) -> Pace {
-        Pace {
-            begins: SECOND,
-            measured: 2 * SECOND,
-            ends: 5 * SECOND,
+    fn test_schedule(per_second: Option<f64>) -> RequestSchedule {
+        RequestSchedule {
+            start: SECOND,
+            measure_from: 2 * SECOND,
+            end: 5 * SECOND,
             interval: per_second.map(|rate| SECOND as f64 / rate),
-            left: u64::MAX,
+            remaining: u64::MAX,
             taken: 0,
         }
     }
 
     #[test]
-    fn a_closed_loop_asks_as_soon_as_it_may() {
-        let mut pace = Pace { left: 2, ..pace(None) };
-        assert_eq!(pace.take(SECOND), Some(SECOND), "the warm-up is not counted");
+    fn closed_loop_requests_are_due_immediately() {
+        let mut pace = RequestSchedule { remaining: 2, ..test_schedule(None) };
+        assert_eq!(pace.take_due(SECOND), Some(SECOND), "the warm-up is not counted");
         let times = [2 * SECOND, 3 * SECOND, 4 * SECOND];
-        assert_eq!(times.map(|now| pace.take(now)), [Some(times[0]), Some(times[1]), None]);
-        assert!(pace.is_over(4 * SECOND));
-        assert_eq!(Pace { left: 9, ..pace }.take(5 * SECOND), None, "the time is over");
+        assert_eq!(times.map(|now| pace.take_due(now)), [Some(times[0]), Some(times[1]), None]);
+        assert!(pace.is_finished(4 * SECOND));
+        assert_eq!(RequestSchedule { remaining: 9, ..pace }.take_due(5 * SECOND), None, "the time is over");
     }
 
     /// One client, a server that takes a millisecond, and stands still for a second.
     #[test]
-    fn a_server_that_stalls_a_second_shows_in_the_tail() {
-        let (mut pace, mut tally) = (pace(Some(500.0)), Tally::new());
+    fn server_stall_shows_in_tail_latency() {
+        let (mut pace, mut tally) = (test_schedule(Some(500.0)), RequestStats::new());
         let mut now = SECOND;
-        while !pace.is_over(now) {
-            now = now.max(pace.due(now));
-            let due = pace.take(now).expect("one is due");
+        while !pace.is_finished(now) {
+            now = now.max(pace.next_due(now));
+            let due = pace.take_due(now).expect("one is due");
             let stalls = (3 * SECOND..3 * SECOND + 2 * MILLISECOND).contains(&now);
             now += if stalls { SECOND } else { MILLISECOND };
-            if pace.measured <= due {
-                tally.answered(true, now - due, now);
+            if pace.measure_from <= due {
+                tally.record_success(true, now - due, now);
             }
         }
         // All that were due are there. Those of the second in which it stood still had to wait, and those of
         // the next one behind them.
-        assert_eq!(tally.right(), 1_500);
+        assert_eq!(tally.success_count(), 1_500);
         let ms = |quantile| tally.writes.value_at_quantile(quantile) / MILLISECOND;
         assert_eq!(ms(0.3), 1);
         assert!((490..=510).contains(&ms(2.0 / 3.0)), "{}", ms(2.0 / 3.0));
@@ -173,10 +163,10 @@ mod tests {
 
     #[test]
     fn requests_that_were_never_sent_are_counted() {
-        let mut pace = pace(Some(1_000.0));
-        (0..2_500).for_each(|_| assert!(pace.take(4 * SECOND).is_some()));
+        let mut pace = test_schedule(Some(1_000.0));
+        (0..2_500).for_each(|_| assert!(pace.take_due(4 * SECOND).is_some()));
         // Four seconds of requests, one of them warm-up; 2,500 were taken.
-        assert_eq!(pace.unsent(9 * SECOND), 1_500);
-        assert_eq!(Pace { interval: None, ..pace }.unsent(4 * SECOND), 0);
+        assert_eq!(pace.overdue_count(9 * SECOND), 1_500);
+        assert_eq!(RequestSchedule { interval: None, ..pace }.overdue_count(4 * SECOND), 0);
     }
 }

@@ -12,45 +12,44 @@ use hdrhistogram::iterators::IterationValue;
 use serde::Serialize;
 
 use crate::clock;
-use crate::load::{Choice, Length, Load, Outcome, Point};
+use crate::load::{KeyDistribution, LoadLimit, LoadResult, LoadSpec, TimeSeriesPoint};
 use crate::machine;
-use crate::target::{Route, Target};
-use crate::units::{self, digits3, grouped, shown};
-use crate::wire::Protocol;
+use crate::target::{LoadTarget, RoutingMode};
+use crate::units::{self, format_three_digits, format_with_commas, sanitize_for_terminal};
+use crate::wire::LoadProtocol;
 
 pub(crate) mod page;
 
 /// A generator thread busier than this may have been the bottleneck.
-const BUSY_MAX: f64 = 0.9;
+const GENERATOR_BUSY_MAX: f64 = 0.9;
 /// Points of the latency curve per halving of the tail.
 const CURVE_STEPS: u32 = 5;
-/// The quantiles that are told.
-const QUANTILES: [f64; 6] = [0.5, 0.9, 0.99, 0.999, 0.9999, 1.0];
+const REPORTED_QUANTILES: [f64; 6] = [0.5, 0.9, 0.99, 0.999, 0.9999, 1.0];
 
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Report {
+pub(crate) struct LoadReport {
     pub(crate) version: &'static str,
-    pub(crate) load: Asked,
+    pub(crate) load: LoadSummary,
     /// From the end of the warm-up to the last answer.
     pub(crate) seconds: f64,
     pub(crate) interrupted: bool,
-    pub(crate) reads: Latencies,
-    pub(crate) writes: Latencies,
-    pub(crate) all: Latencies,
+    pub(crate) reads: LatencySummary,
+    pub(crate) writes: LatencySummary,
+    pub(crate) all: LatencySummary,
     /// Reads that found no key, where that may be. They are among the reads.
     pub(crate) absent: u64,
-    pub(crate) failures: Vec<Failed>,
-    pub(crate) generator: Generator,
+    pub(crate) failures: Vec<FailureSummary>,
+    pub(crate) generator: GeneratorUsage,
     /// What was seen over time.
-    pub(crate) points: Vec<Point>,
+    pub(crate) points: Vec<TimeSeriesPoint>,
 }
 
 /// What was asked for.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Asked {
-    pub(crate) protocol: Protocol,
+pub(crate) struct LoadSummary {
+    pub(crate) protocol: LoadProtocol,
     pub(crate) endpoints: Vec<String>,
-    pub(crate) route: Route,
+    pub(crate) route: RoutingMode,
     pub(crate) connections: usize,
     pub(crate) depth: usize,
     pub(crate) threads: usize,
@@ -67,25 +66,25 @@ pub(crate) struct Asked {
 
 /// Correct responses of a kind.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Latencies {
+pub(crate) struct LatencySummary {
     pub(crate) count: u64,
     pub(crate) per_second: f64,
     pub(crate) mean_us: f64,
     /// Quantiles, each with the latency that so many were below.
-    pub(crate) quantiles: Vec<Quantile>,
+    pub(crate) quantiles: Vec<LatencyQuantile>,
     /// The same in many small steps, for plots.
-    pub(crate) curve: Vec<Quantile>,
+    pub(crate) curve: Vec<LatencyQuantile>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) struct Quantile {
+pub(crate) struct LatencyQuantile {
     pub(crate) quantile: f64,
     pub(crate) us: f64,
 }
 
 /// Failures of a kind.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Failed {
+pub(crate) struct FailureSummary {
     pub(crate) what: String,
     pub(crate) count: u64,
     pub(crate) example: String,
@@ -93,7 +92,7 @@ pub(crate) struct Failed {
 
 /// What measuring took of the machine.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) struct Generator {
+pub(crate) struct GeneratorUsage {
     /// How many processors this program kept busy.
     pub(crate) processors: f64,
     /// How busy its busiest thread was. Near 1 the servers may have waited for it.
@@ -103,65 +102,65 @@ pub(crate) struct Generator {
     pub(crate) machine_busy: f64,
 }
 
-impl Latencies {
+impl LatencySummary {
     fn new(latencies: &Histogram<u64>, seconds: f64) -> Self {
-        let at = |quantile| Quantile { quantile, us: us(latencies.value_at_quantile(quantile)) };
+        let at = |quantile| LatencyQuantile { quantile, us: nanos_to_micros(latencies.value_at_quantile(quantile)) };
         let steps = latencies.iter_quantiles(CURVE_STEPS);
         // The maximum has no position on a scale of nines.
         let steps = steps.take_while(|it| it.quantile_iterated_to() < 1.0);
-        let step = |it: IterationValue<u64>| Quantile {
+        let step = |it: IterationValue<u64>| LatencyQuantile {
             quantile: it.quantile_iterated_to(),
-            us: us(it.value_iterated_to()),
+            us: nanos_to_micros(it.value_iterated_to()),
         };
         Self {
             count: latencies.len(),
             curve: if latencies.is_empty() { Vec::new() } else { steps.map(step).collect() },
             per_second: latencies.len() as f64 / seconds,
             mean_us: latencies.mean() / 1e3,
-            quantiles: QUANTILES.map(at).to_vec(),
+            quantiles: REPORTED_QUANTILES.map(at).to_vec(),
         }
     }
 
-    fn row(&self, name: &str) -> String {
-        let mut row = format!("{name:<7} {:>12}", grouped(units::whole(self.per_second)));
+    fn format_row(&self, name: &str) -> String {
+        let mut row = format!("{name:<7} {:>12}", format_with_commas(units::round_to_u64(self.per_second)));
         for quantile in &self.quantiles {
-            let text = units::latency(units::whole(quantile.us * 1e3));
+            let text = units::format_latency(units::round_to_u64(quantile.us * 1e3));
             write!(row, " {text:>9}").expect("a string takes all");
         }
         row + "\n"
     }
 }
 
-impl Report {
-    pub(crate) fn new(load: &Load, target: &Target, outcome: &Outcome) -> Self {
-        let seconds = clock::seconds(outcome.took.max(1));
+impl LoadReport {
+    pub(crate) fn new(load: &LoadSpec, target: &LoadTarget, outcome: &LoadResult) -> Self {
+        let seconds = clock::to_seconds(outcome.elapsed.max(1));
         let tally = &outcome.tally;
-        let failures = tally.failures.iter().map(|(what, failure)| Failed {
+        let failures = tally.failures.iter().map(|(what, failure)| FailureSummary {
             what: what.clone(),
             count: failure.count,
             example: failure.example.clone(),
         });
         Self {
             version: env!("CARGO_PKG_VERSION"),
-            load: Asked::new(load, target),
+            load: LoadSummary::new(load, target),
             seconds,
-            interrupted: outcome.is_cut,
-            reads: Latencies::new(&tally.reads, seconds),
-            writes: Latencies::new(&tally.writes, seconds),
-            all: Latencies::new(&tally.all(), seconds),
-            absent: tally.absent,
+            interrupted: outcome.is_interrupted,
+            reads: LatencySummary::new(&tally.reads, seconds),
+            writes: LatencySummary::new(&tally.writes, seconds),
+            all: LatencySummary::new(&tally.combined_latencies(), seconds),
+            absent: tally.misses,
             failures: failures.collect(),
-            generator: Generator {
-                processors: outcome.generator,
-                busiest_thread: outcome.busiest,
-                machine_processors: machine::processors(),
-                machine_busy: outcome.machine,
+            generator: GeneratorUsage {
+                processors: outcome.generator_cpus,
+                busiest_thread: outcome.busiest_thread,
+                machine_processors: machine::available_cpus(),
+                machine_busy: outcome.machine_busy,
             },
             points: outcome.points.clone(),
         }
     }
 
-    pub(crate) fn failed(&self) -> u64 {
+    pub(crate) fn failed_count(&self) -> u64 {
         self.failures.iter().map(|failure| failure.count).sum()
     }
 
@@ -172,128 +171,118 @@ impl Report {
             text += &format!(" {name:>9}");
         }
         text += "\n";
-        for (name, latencies) in
-            [("reads", &self.reads), ("writes", &self.writes), ("all", &self.all)]
-        {
+        for (name, latencies) in [("reads", &self.reads), ("writes", &self.writes), ("all", &self.all)] {
             if latencies.count != 0 && latencies.count != self.all.count || name == "all" {
-                text += &latencies.row(name);
+                text += &latencies.format_row(name);
             }
         }
-        text += &format!("\n{}\n", self.sum());
+        text += &format!("\n{}\n", self.format_totals());
         for failed in &self.failures {
-            let (what, example) = (shown(&failed.what), shown(&failed.example));
+            let (what, example) = (sanitize_for_terminal(&failed.what), sanitize_for_terminal(&failed.example));
             let example = if example.is_empty() { example } else { format!(": {example}") };
-            text += &format!("  {:>10}  {what}{example}\n", grouped(failed.count));
+            text += &format!("  {:>10}  {what}{example}\n", format_with_commas(failed.count));
         }
         text + &self.generator.to_text()
     }
 
-    /// Returns how many requests there were, and how many of them failed.
-    fn sum(&self) -> String {
-        let (right, failed) = (grouped(self.all.count), grouped(self.failed()));
+    fn format_totals(&self) -> String {
+        let (right, failed) = (format_with_commas(self.all.count), format_with_commas(self.failed_count()));
         let absent = match self.absent {
             0 => String::new(),
-            absent => format!(", {} of them without a value", grouped(absent)),
+            absent => format!(", {} of them without a value", format_with_commas(absent)),
         };
         let cut = if self.interrupted { "interrupted; until then " } else { "" };
-        format!(
-            "{cut}{right} correct responses in {} s{absent}; {failed} failed",
-            digits3(self.seconds)
-        )
+        format!("{cut}{right} correct responses in {} s{absent}; {failed} failed", format_three_digits(self.seconds))
     }
 }
 
-impl Asked {
-    fn new(load: &Load, target: &Target) -> Self {
-        let (keys, zipf) = match &load.choice {
-            Choice::Uniform(count) => (*count, None),
-            Choice::Zipf(count, exponent) => (*count, Some(*exponent)),
-            Choice::Once(range) => (range.end - range.start, None),
+impl LoadSummary {
+    fn new(load: &LoadSpec, target: &LoadTarget) -> Self {
+        let (keys, zipf) = match &load.distribution {
+            KeyDistribution::Uniform(count) => (*count, None),
+            KeyDistribution::Zipf(count, exponent) => (*count, Some(*exponent)),
+            KeyDistribution::Once(range) => (range.end - range.start, None),
         };
         Self {
-            protocol: load.shape.protocol,
+            protocol: load.options.protocol,
             endpoints: target.endpoints.iter().map(|endpoint| endpoint.name.clone()).collect(),
-            route: if target.leaders.is_some() { Route::Leader } else { Route::Any },
+            route: if target.leaders.is_some() { RoutingMode::Leader } else { RoutingMode::Any },
             connections: load.connections,
-            depth: load.depth,
+            depth: load.pipeline_depth,
             threads: load.threads,
             rate: load.rate,
             keys,
             zipf,
-            value_bytes: load.shape.value_bytes,
-            read_share: load.reads,
-            ttl_ms: load.shape.ttl.and_then(|ttl| u64::try_from(ttl.as_millis()).ok()),
+            value_bytes: load.options.value_bytes,
+            read_share: load.read_ratio,
+            ttl_ms: load.options.ttl.and_then(|ttl| u64::try_from(ttl.as_millis()).ok()),
             warm_up_s: load.warm_up.as_secs_f64(),
         }
     }
 
-    /// Returns the load in two lines.
     pub(crate) fn to_text(&self) -> String {
         let protocol = match self.protocol {
-            Protocol::Http => "HTTP",
-            Protocol::Etcd => "etcd's JSON gateway",
-            Protocol::Redis => "the Redis protocol",
+            LoadProtocol::Http => "HTTP",
+            LoadProtocol::Etcd => "etcd's JSON gateway",
+            LoadProtocol::Redis => "the Redis protocol",
         };
-        let route = if self.route == Route::Leader { ", each key at its leader" } else { "" };
+        let route = if self.route == RoutingMode::Leader { ", each key at its leader" } else { "" };
         let pace = match self.rate {
             None => "as fast as possible".to_owned(),
             Some(rate) => {
-                format!("fixed rate of {} requests/s", grouped(units::whole(rate)))
+                format!("fixed rate of {} requests/s", format_with_commas(units::round_to_u64(rate)))
             }
         };
         let depth = match self.depth {
             1 => String::new(),
             depth => format!(" with {depth} requests at a time"),
         };
-        let zipf =
-            self.zipf.map(|zipf| format!(" in a Zipf distribution ({zipf})")).unwrap_or_default();
+        let zipf = self.zipf.map(|zipf| format!(" in a Zipf distribution ({zipf})")).unwrap_or_default();
         format!(
             "{protocol} at {}{route}: {} clients{depth}, {pace}\n{} keys{zipf}, values of {} bytes, {:.0} % \
              reads",
             self.endpoints.join(", "),
-            grouped(self.connections as u64),
-            grouped(self.keys),
-            grouped(self.value_bytes as u64),
+            format_with_commas(self.connections as u64),
+            format_with_commas(self.keys),
+            format_with_commas(self.value_bytes as u64),
             100.0 * self.read_share,
         )
     }
 }
 
-impl Generator {
+impl GeneratorUsage {
     fn to_text(self) -> String {
         let Self { processors, busiest_thread, machine_processors, machine_busy } = self;
         let mut text = format!(
             "the load generator used {} of {machine_processors} processors; this machine was \
              {:.0} % busy\n",
-            digits3(processors),
+            format_three_digits(processors),
             100.0 * machine_busy
         );
-        if BUSY_MAX < busiest_thread {
-            text +=
-                "its busiest thread was saturated, so the servers may handle more: try --threads\n";
+        if GENERATOR_BUSY_MAX < busiest_thread {
+            text += "its busiest thread was saturated, so the servers may handle more: try --threads\n";
         }
         text
     }
 }
 
-/// Returns the line that is shown while a load runs.
-pub(crate) fn live(point: &Point, length: Length) -> String {
+pub(crate) fn format_progress_line(point: &TimeSeriesPoint, length: LoadLimit) -> String {
     let whole = match length {
-        Length::Time(time) => format!(" of {} s", digits3(time.as_secs_f64())),
-        Length::Requests(_) => " s".to_owned(),
+        LoadLimit::Time(time) => format!(" of {} s", format_three_digits(time.as_secs_f64())),
+        LoadLimit::Requests(_) => " s".to_owned(),
     };
-    let latency = |us: f64| units::latency(units::whole(us * 1e3));
+    let latency = |us: f64| units::format_latency(units::round_to_u64(us * 1e3));
     format!(
         "{:.1}{whole}   {} requests/s   p50 {}   p99 {}   {} failed",
         point.at_s,
-        grouped(units::whole(point.requests_per_second)),
+        format_with_commas(units::round_to_u64(point.requests_per_second)),
         latency(point.p50_us),
         latency(point.p99_us),
-        grouped(point.failed),
+        format_with_commas(point.failed),
     )
 }
 
-fn us(nanos: u64) -> f64 {
+fn nanos_to_micros(nanos: u64) -> f64 {
     nanos as f64 / 1e3
 }
 
@@ -301,9 +290,8 @@ fn us(nanos: u64) -> f64 {
 pub(crate) mod tests {
     use super::*;
 
-    /// A report with something of everything.
-    pub(crate) fn example() -> Report {
-        let point = |at: u32| Point {
+    pub(crate) fn sample_report() -> LoadReport {
+        let point = |at: u32| TimeSeriesPoint {
             at_s: f64::from(at),
             requests_per_second: 20_000.0 + f64::from(at * 37 % 11) * 500.0,
             failed: u64::from(at == 7),
@@ -313,13 +301,13 @@ pub(crate) mod tests {
         };
         let mut latencies = Histogram::new_with_bounds(100, 3_600_000_000_000, 3).expect("bounds");
         (1..100_000_u64).for_each(|n| latencies.record(400_000 + n * n / 200).expect("in bounds"));
-        let all = Latencies::new(&latencies, 10.0);
-        Report {
+        let all = LatencySummary::new(&latencies, 10.0);
+        LoadReport {
             version: "0.0.0",
-            load: Asked {
-                protocol: Protocol::Http,
+            load: LoadSummary {
+                protocol: LoadProtocol::Http,
                 endpoints: vec!["127.0.0.1:7301".to_owned(), "<b>&:7302".to_owned()],
-                route: Route::Leader,
+                route: RoutingMode::Leader,
                 connections: 64,
                 depth: 1,
                 threads: 1,
@@ -334,15 +322,15 @@ pub(crate) mod tests {
             seconds: 10.0,
             interrupted: false,
             reads: all.clone(),
-            writes: Latencies::new(&Histogram::new(3).expect("bounds"), 10.0),
+            writes: LatencySummary::new(&Histogram::new(3).expect("bounds"), 10.0),
             all,
             absent: 3,
-            failures: vec![Failed {
+            failures: vec![FailureSummary {
                 what: "503 no-leader".to_owned(),
                 count: 12,
                 example: "shard s3 has \x1b[31m<none>".to_owned(),
             }],
-            generator: Generator {
+            generator: GeneratorUsage {
                 processors: 0.95,
                 busiest_thread: 0.95,
                 machine_processors: 2,
@@ -353,8 +341,8 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn people_read_rates_latencies_failures_and_the_cost() {
-        let text = example().to_text();
+    fn text_report_shows_rates_latencies_failures_and_cpu() {
+        let text = sample_report().to_text();
         let words = text.split(' ').filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ");
         for part in [
             "HTTP at 127.0.0.1:7301, <b>&:7302, each key at its leader: 64 clients, fixed \
@@ -372,8 +360,8 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn programs_read_the_same_as_json() {
-        let report = serde_json::to_value(example()).expect("JSON");
+    fn json_report_has_the_same_figures() {
+        let report = serde_json::to_value(sample_report()).expect("JSON");
         assert_eq!(report["load"]["protocol"], "http");
         assert_eq!(report["all"]["quantiles"][2]["quantile"], 0.99);
         assert_eq!(report["failures"][0]["count"], 12);

@@ -1,10 +1,10 @@
 //! The report as one self-contained HTML page, with SVG line plots.
 
-use steadfast_cli::html::{self, Axis, Plot, escape, legend, section};
+use steadfast_cli::html::{self, Plot, PlotAxis, escape_html, render_legend, render_section};
 
-use super::{Latencies, Report};
-use crate::load::Point;
-use crate::units::{self, grouped};
+use super::{LatencySummary, LoadReport};
+use crate::load::TimeSeriesPoint;
+use crate::units::{self, format_with_commas};
 
 const STYLE: &str = "\
 .big { display: flex; flex-wrap: wrap; gap: 40px; margin: 24px 0; color: var(--soft); }
@@ -14,15 +14,15 @@ const STYLE: &str = "\
 const PLOT_HEIGHT: f64 = 240.0;
 
 /// A line of a plot: its name, which is its class too, and points from left to right.
-type Series = (&'static str, Vec<(f64, f64)>);
+type PlotSeries = (&'static str, Vec<(f64, f64)>);
 
-pub(crate) fn page(report: &Report) -> String {
-    let asked = escape(&report.load.to_text()).replace('\n', "<br>");
+pub(crate) fn render_html_page(report: &LoadReport) -> String {
+    let asked = escape_html(&report.load.to_text()).replace('\n', "<br>");
     let facts = [
-        (grouped(units::whole(report.all.per_second)), "requests/s"),
-        (quantile(&report.all, 0.5), "p50"),
-        (quantile(&report.all, 0.99), "p99"),
-        (grouped(report.failed()), "failed"),
+        (format_with_commas(units::round_to_u64(report.all.per_second)), "requests/s"),
+        (format_quantile(&report.all, 0.5), "p50"),
+        (format_quantile(&report.all, 0.99), "p99"),
+        (format_with_commas(report.failed_count()), "failed"),
     ];
     let facts = facts.map(|(number, name)| {
         let class = if name == "failed" && number != "0" { " class=\"bad\"" } else { "" };
@@ -32,57 +32,57 @@ pub(crate) fn page(report: &Report) -> String {
         "<header><h1>steadfast bench</h1><p>{asked}</p></header>\n\
          <div class=\"big\">{}</div>\n{}{}{}{}<p class=\"legend\">{}<br>{}</p>",
         facts.concat(),
-        failures(report),
-        over_time(&report.points),
-        percentiles(report),
-        table(report),
-        escape(&report.sum()),
-        escape(report.generator.to_text().trim_end()).replace('\n', "<br>"),
+        render_failures(report),
+        render_time_plots(&report.points),
+        render_percentile_plot(report),
+        render_latency_table(report),
+        escape_html(&report.format_totals()),
+        escape_html(report.generator.to_text().trim_end()).replace('\n', "<br>"),
     );
-    html::page("steadfast bench", STYLE, &body)
+    html::render_page("steadfast bench", STYLE, &body)
 }
 
-fn quantile(latencies: &Latencies, wanted: f64) -> String {
+fn format_quantile(latencies: &LatencySummary, wanted: f64) -> String {
     let found = latencies.quantiles.iter().find(|it| it.quantile.total_cmp(&wanted).is_eq());
-    found.map_or_else(String::new, |it| units::latency(units::whole(it.us * 1e3)))
+    found.map_or_else(String::new, |it| units::format_latency(units::round_to_u64(it.us * 1e3)))
 }
 
-fn failures(report: &Report) -> String {
+fn render_failures(report: &LoadReport) -> String {
     if report.failures.is_empty() {
         return String::new();
     }
     let rows = report.failures.iter().map(|failed| {
-        let (what, example) = (escape(&failed.what), escape(&failed.example));
-        let count = grouped(failed.count);
+        let (what, example) = (escape_html(&failed.what), escape_html(&failed.example));
+        let count = format_with_commas(failed.count);
         format!("<tr><td>{what}<td>{count}<td>{example}\n")
     });
     let rows: String = rows.collect();
-    section("Failed", "", &format!("<table><tr><th>Error<th>Count<th>Example\n{rows}</table>"))
+    render_section("Failed", "", &format!("<table><tr><th>Error<th>Count<th>Example\n{rows}</table>"))
 }
 
-fn over_time(points: &[Point]) -> String {
+fn render_time_plots(points: &[TimeSeriesPoint]) -> String {
     let [_, .., last] = points else { return String::new() };
-    let series = |value: fn(&Point) -> f64| points.iter().map(|it| (it.at_s, value(it))).collect();
-    let time = Axis::seconds(0.0..last.at_s);
+    let series = |value: fn(&TimeSeriesPoint) -> f64| points.iter().map(|it| (it.at_s, value(it))).collect();
+    let time = PlotAxis::seconds(0.0..last.at_s);
     let most = points.iter().map(|it| it.requests_per_second).fold(0.0, f64::max);
-    let rate = Axis::linear(most, |at| grouped(units::whole(at)));
+    let rate = PlotAxis::linear(most, |at| format_with_commas(units::round_to_u64(at)));
     let mut rates = Plot::new(time.clone(), rate, PLOT_HEIGHT);
-    rates.line("all", points.iter().map(|it| Some((it.at_s, it.requests_per_second))));
+    rates.draw_line("all", points.iter().map(|it| Some((it.at_s, it.requests_per_second))));
     let latencies = [
         ("p50", series(|point| point.p50_us)),
         ("p99", series(|point| point.p99_us)),
         ("slowest", series(|point| point.max_us)),
     ];
-    section("Requests a second", "", &rates.to_svg()) + &latency_plot("Latency", time, &latencies)
+    render_section("Requests a second", "", &rates.to_svg()) + &render_latency_plot("Latency", time, &latencies)
 }
 
 /// Plots latencies over quantiles, where each nine takes as much room as the one before.
-fn percentiles(report: &Report) -> String {
+fn render_percentile_plot(report: &LoadReport) -> String {
     if report.all.count == 0 {
         return String::new();
     }
     let kinds = [("all", &report.all), ("reads", &report.reads), ("writes", &report.writes)];
-    let lines: [Series; 3] = kinds.map(|(name, latencies)| {
+    let lines: [PlotSeries; 3] = kinds.map(|(name, latencies)| {
         (name, latencies.curve.iter().map(|it| (-(1.0 - it.quantile).log10(), it.us)).collect())
     });
     // Reads and writes alone say nothing more where there is but one of them.
@@ -90,42 +90,38 @@ fn percentiles(report: &Report) -> String {
     let last = lines.iter().flat_map(|it| &it.1).map(|it| it.0).fold(1.0, f64::max);
     let marks = (0..).map(f64::from).zip(["0", "90", "99", "99.9", "99.99", "99.999", "99.9999"]);
     let marks = marks.filter(|(at, _)| *at <= last).map(|(at, text)| (at, format!("{text} %")));
-    latency_plot("Latency percentiles", Axis::marked(0.0..last, marks), lines)
+    render_latency_plot("Latency percentiles", PlotAxis::with_ticks(0.0..last, marks), lines)
 }
 
-fn latency_plot(title: &str, x: Axis, lines: &[Series]) -> String {
+fn render_latency_plot(title: &str, x: PlotAxis, lines: &[PlotSeries]) -> String {
     let us = lines.iter().flat_map(|it| &it.1).map(|(_, us)| *us).filter(|us| 0.0 < *us);
     let max = us.clone().fold(1.0, f64::max);
-    let mut plot = Plot::new(x, Axis::latency(us.fold(max, f64::min), max), PLOT_HEIGHT);
+    let mut plot = Plot::new(x, PlotAxis::latency(us.fold(max, f64::min), max), PLOT_HEIGHT);
     for (name, points) in lines {
-        plot.line(name, points.iter().copied().map(Some));
+        plot.draw_line(name, points.iter().copied().map(Some));
     }
-    section(title, &legend(lines.iter().map(|it| (it.0, it.0))), &plot.to_svg())
+    render_section(title, &render_legend(lines.iter().map(|it| (it.0, it.0))), &plot.to_svg())
 }
 
-fn table(report: &Report) -> String {
+fn render_latency_table(report: &LoadReport) -> String {
     let names = report.all.quantiles.iter().map(|it| match it.quantile {
         quantile if 1.0 <= quantile => "<th>slowest".to_owned(),
-        quantile => format!("<th>p{}", digits_of_percent(quantile)),
+        quantile => format!("<th>p{}", format_percentile(quantile)),
     });
     let names: String = names.collect();
     let rows = [("reads", &report.reads), ("writes", &report.writes), ("all", &report.all)];
     let rows = rows.into_iter().filter(|(_, it)| 0 < it.count).map(|(name, latencies)| {
         let cells = latencies.quantiles.iter();
-        let cells = cells.map(|it| format!("<td>{}", units::latency(units::whole(it.us * 1e3))));
-        let (count, rate) = (grouped(latencies.count), grouped(units::whole(latencies.per_second)));
+        let cells = cells.map(|it| format!("<td>{}", units::format_latency(units::round_to_u64(it.us * 1e3))));
+        let (count, rate) =
+            (format_with_commas(latencies.count), format_with_commas(units::round_to_u64(latencies.per_second)));
         format!("<tr><td>{name}<td>{count}<td>{rate}{}\n", cells.collect::<String>())
     });
     let rows: String = rows.collect();
-    section(
-        "Summary",
-        "",
-        &format!("<table><tr><th><th>responses<th>per second{names}\n{rows}</table>"),
-    )
+    render_section("Summary", "", &format!("<table><tr><th><th>responses<th>per second{names}\n{rows}</table>"))
 }
 
-/// Writes a quantile as its percentile: 99.9.
-fn digits_of_percent(quantile: f64) -> String {
+fn format_percentile(quantile: f64) -> String {
     let percent = format!("{:.4}", 100.0 * quantile);
     percent.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
@@ -133,17 +129,12 @@ fn digits_of_percent(quantile: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::tests::example;
+    use crate::report::tests::sample_report;
 
     #[test]
-    fn the_page_needs_nothing_else_and_shows_text_as_text() {
-        let page = page(&example());
-        for part in [
-            "&lt;b&gt;&amp;:7302",
-            "shard s3 has \x1b[31m&lt;none&gt;",
-            "class=\"line p99\"",
-            "99.9 %",
-        ] {
+    fn html_page_is_self_contained_and_escaped() {
+        let page = render_html_page(&sample_report());
+        for part in ["&lt;b&gt;&amp;:7302", "shard s3 has \x1b[31m&lt;none&gt;", "class=\"line p99\"", "99.9 %"] {
             assert!(page.contains(part), "no {part:?} in\n{page}");
         }
         for part in ["<b>&:", "<none>", "http://", "https://", "<script", "NaN", "inf"] {
@@ -153,12 +144,12 @@ mod tests {
     }
 
     #[test]
-    fn a_load_without_answers_has_a_page() {
-        let mut report = example();
+    fn html_page_renders_without_responses() {
+        let mut report = sample_report();
         report.points.clear();
         report.all = report.writes.clone();
         report.reads = report.writes.clone();
-        let page = page(&report);
+        let page = render_html_page(&report);
         assert!(!page.contains("<svg") && !page.contains("NaN"), "{page}");
     }
 }

@@ -6,8 +6,8 @@ mod site;
 mod spec;
 mod start;
 
-pub(crate) use fleet::Fleet;
-pub(crate) use process::hold;
-pub(crate) use site::{Disk, Site};
-pub(crate) use spec::{Kind, Spec};
-pub(crate) use start::start_fleet;
+pub(crate) use fleet::ServerGroup;
+pub(crate) use process::exec_tied_to_parent;
+pub(crate) use site::{DiskSyncLatency, ServerWorkspace};
+pub(crate) use spec::{ServerKind, ServerSpec};
+pub(crate) use start::start_server_group;

@@ -24,24 +24,23 @@ pub(super) struct BenchServer {
 impl BenchServer {
     pub(super) fn start(name: String, command: Command, folder: &Path) -> Result<Self, BenchError> {
         let mut server = Self { name, command, process: ServerProcess::new(folder.join("log")) };
-        fs::create_dir_all(folder).map_err(|error| server.cannot_start(&error))?;
-        server.start_again()?;
+        fs::create_dir_all(folder).map_err(|error| server.start_error(&error))?;
+        server.restart()?;
         Ok(server)
     }
 
-    pub(super) fn start_again(&mut self) -> Result<(), BenchError> {
-        self.process.start(&mut self.command).map_err(|error| self.cannot_start(&error))
+    pub(super) fn restart(&mut self) -> Result<(), BenchError> {
+        self.process.start(&mut self.command).map_err(|error| self.start_error(&error))
     }
 
-    fn cannot_start(&self, error: &io::Error) -> BenchError {
+    fn start_error(&self, error: &io::Error) -> BenchError {
         BenchError::unexpected(format!("{} cannot be started: {error}", self.name), "try again")
     }
 
-    /// Returns what there is to say if it has exited by itself.
+    /// Returns an error if it has exited by itself.
     pub(super) fn reap(&mut self) -> Option<BenchError> {
         let (status, tail) = (self.process.reap()?, self.process.log_tail());
-        let what =
-            format!("{} has exited ({status}). Its last output:\n{}", self.name, tail.trim_end());
+        let what = format!("{} has exited ({status}). Its last output:\n{}", self.name, tail.trim_end());
         Some(BenchError::unexpected(what, "check that it runs on its own, then try again"))
     }
 }
@@ -56,26 +55,23 @@ pub(super) fn steadfast_command(program: &Path) -> Command {
 }
 
 /// Returns a command that runs a subcommand of this program.
-pub(super) fn own_command(subcommand: &str) -> Command {
+pub(super) fn self_subcommand(subcommand: &str) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap_or_default());
     command.arg(subcommand);
     command
 }
 
-/// Returns a command that runs another program through [`hold`].
-pub(super) fn held_command(program: &Path) -> Command {
-    let mut command = own_command("hold");
+/// Returns a command that runs another program through [`exec_tied_to_parent`].
+pub(super) fn die_with_parent_command(program: &Path) -> Command {
+    let mut command = self_subcommand("hold");
     command.arg(std::process::id().to_string()).arg(program);
     command
 }
 
-/// Becomes a program that dies with process `parent`. Returns only on error.
-pub(crate) fn hold(parent: i32, program: &[OsString]) -> BenchError {
+/// Execs a program that dies with process `parent`. Returns only on error.
+pub(crate) fn exec_tied_to_parent(parent: i32, program: &[OsString]) -> BenchError {
     let [program, arguments @ ..] = program else {
-        return BenchError::usage(
-            "no program given",
-            "this is for internal use by steadfast bench",
-        );
+        return BenchError::usage("no program given", "this is for internal use by steadfast bench");
     };
     let error = match die_with_parent(parent) {
         Ok(()) => Command::new(program).args(arguments).exec(),

@@ -6,20 +6,19 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use steadfast_cli::launch::{NotReady, ScratchDir, block_until_ready};
+use steadfast_cli::launch::{ReadinessError, ScratchDir, block_until_ready};
 
-use super::process::{BenchServer, own_command};
+use super::process::{BenchServer, self_subcommand};
 use crate::clock;
 use crate::error::BenchError;
-use crate::tally::latencies;
+use crate::tally::new_latency_histogram;
 
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
-/// Kinds of file systems that keep nothing on a disk: tmpfs and ramfs.
-const IN_MEMORY: [i64; 2] = [0x0102_1994, 0x8584_58f6];
+/// tmpfs and ramfs.
+const IN_MEMORY_FS_TYPES: [i64; 2] = [0x0102_1994, 0x8584_58f6];
 
-/// Where fleets are started.
 #[derive(Debug)]
-pub(crate) struct Site<'a> {
+pub(crate) struct ServerWorkspace<'a> {
     scratch: ScratchDir,
     /// Set to interrupt everything.
     pub(crate) stop: &'a AtomicBool,
@@ -27,41 +26,40 @@ pub(crate) struct Site<'a> {
 
 /// How long the disk takes.
 #[derive(Clone, Copy, Debug, serde::Serialize)]
-pub(crate) struct Disk {
+pub(crate) struct DiskSyncLatency {
     pub(crate) sync_p50_us: f64,
     pub(crate) sync_p99_us: f64,
 }
 
-impl<'a> Site<'a> {
+impl<'a> ServerWorkspace<'a> {
     /// Makes a directory in `parent`, which must be on a disk.
     pub(crate) fn new(parent: &Path, stop: &'a AtomicBool) -> Result<Self, BenchError> {
-        let scratch = ScratchDir::create(own_command("scratch").arg(parent)).map_err(|error| {
+        let scratch = ScratchDir::create(self_subcommand("scratch").arg(parent)).map_err(|error| {
             let what = format!("cannot create a directory in {}: {error}", parent.display());
             BenchError::usage(what, "choose a writable one with --dir DIR")
         })?;
         let kind = rustix::fs::statfs(scratch.path()).map(|it| it.f_type);
-        if kind.is_ok_and(|kind| IN_MEMORY.contains(&kind)) {
-            let what =
-                format!("{} is in memory, so no write would wait for a disk", parent.display());
+        if kind.is_ok_and(|kind| IN_MEMORY_FS_TYPES.contains(&kind)) {
+            let what = format!("{} is in memory, so no write would wait for a disk", parent.display());
             return Err(BenchError::usage(what, "choose a directory on a disk with --dir DIR"));
         }
         Ok(Self { scratch, stop })
     }
 
     /// Measures how long the disk takes for a sync of 4 KiB in a file that is there already, as a log does it.
-    pub(crate) fn probe(&self) -> Result<Disk, BenchError> {
-        const BLOCK: usize = 4096;
+    pub(crate) fn measure_disk_sync(&self) -> Result<DiskSyncLatency, BenchError> {
+        const BLOCK_BYTES: usize = 4096;
         const BLOCKS: u64 = 1_000;
         let path = self.scratch.path().join("probe");
         let probe = || {
             let file = File::create(&path)?;
             for block in 0..BLOCKS {
-                file.write_all_at(&[0; BLOCK], block * BLOCK as u64)?;
+                file.write_all_at(&[0; BLOCK_BYTES], block * BLOCK_BYTES as u64)?;
             }
             file.sync_all()?;
-            let mut times = latencies();
+            let mut times = new_latency_histogram();
             for block in 0..BLOCKS {
-                file.write_all_at(&[1; BLOCK], block * BLOCK as u64)?;
+                file.write_all_at(&[1; BLOCK_BYTES], block * BLOCK_BYTES as u64)?;
                 let before = clock::now();
                 file.sync_data()?;
                 times.saturating_record(clock::now() - before);
@@ -74,15 +72,15 @@ impl<'a> Site<'a> {
             BenchError::unexpected(what, "choose a directory on another disk with --dir DIR")
         })?;
         let us = |quantile| times.value_at_quantile(quantile) as f64 / 1e3;
-        Ok(Disk { sync_p50_us: us(0.5), sync_p99_us: us(0.99) })
+        Ok(DiskSyncLatency { sync_p50_us: us(0.5), sync_p99_us: us(0.99) })
     }
 
-    pub(super) fn folder(&self, name: &str) -> PathBuf {
+    pub(super) fn server_dir(&self, name: &str) -> PathBuf {
         self.scratch.path().join(name.replace([' ', '/', ':', ','], "-"))
     }
 
     /// Polls until `probe` succeeds. Fails if a server exits, on timeout, or if interrupted.
-    pub(super) fn until(
+    pub(super) fn wait_until(
         &self,
         servers: &mut [BenchServer],
         what: &str,
@@ -92,10 +90,8 @@ impl<'a> Site<'a> {
         let probe = || if self.stop.load(Ordering::Relaxed) { Ok(()) } else { probe() };
         match block_until_ready(&processes, STARTUP_TIMEOUT, probe) {
             Ok(()) => self.check_interrupted(),
-            Err(NotReady::Exited) => {
-                Err(servers.iter_mut().find_map(BenchServer::reap).expect("one has exited"))
-            }
-            Err(NotReady::TimedOut(missing)) => Err(BenchError::unavailable(
+            Err(ReadinessError::Exited) => Err(servers.iter_mut().find_map(BenchServer::reap).expect("one has exited")),
+            Err(ReadinessError::TimedOut(missing)) => Err(BenchError::unavailable(
                 format!("{what}, but not within {} s: {missing}", STARTUP_TIMEOUT.as_secs()),
                 "check whether the machine is busy, then try again",
             )),

@@ -4,43 +4,42 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum ServerKind {
     Steadfast,
     Etcd,
-    /// A primary with two replicas that write all to their disks before they answer.
+    /// A primary with two replicas, all of which sync each write before replying.
     Redis,
-    /// One that keeps nothing.
-    RedisAlone,
+    /// One server without persistence.
+    RedisStandalone,
     /// `examples/bare.rs`: HTTP and a map, and nothing else.
     Bare,
 }
 
-/// Servers to start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Spec {
+pub(crate) struct ServerSpec {
     pub(crate) name: String,
-    pub(crate) kind: Kind,
-    /// The program, if it is not the one that is found by itself.
+    pub(crate) kind: ServerKind,
+    /// `None`: search for the program.
     pub(crate) binary: Option<PathBuf>,
     pub(crate) shards: u32,
     pub(crate) nodes: u16,
     /// Whether clients and nodes speak TLS.
     pub(crate) tls: bool,
     pub(crate) eviction: Option<String>,
-    /// What else nodes are told, as variables of their environment.
+    /// Further settings, as environment variables.
     pub(crate) settings: Vec<(String, String)>,
 }
 
-impl FromStr for Spec {
+impl FromStr for ServerSpec {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, settings) = text.split_once(':').unwrap_or((text, ""));
         let kind = match name {
-            "steadfast" => Kind::Steadfast,
-            "etcd" => Kind::Etcd,
-            "redis" => Kind::Redis,
-            "bare" => Kind::Bare,
+            "steadfast" => ServerKind::Steadfast,
+            "etcd" => ServerKind::Etcd,
+            "redis" => ServerKind::Redis,
+            "bare" => ServerKind::Bare,
             _ => return Err("it must be steadfast, etcd, redis or bare".to_owned()),
         };
         let mut spec = Self {
@@ -54,12 +53,11 @@ impl FromStr for Spec {
             settings: Vec::new(),
         };
         for setting in settings.split(',').filter(|it| !it.is_empty()) {
-            let (key, value) =
-                setting.split_once('=').ok_or("write settings as shards=6,nodes=3")?;
+            let (key, value) = setting.split_once('=').ok_or("write settings as shards=6,nodes=3")?;
             let no_number = |_| format!("{key} is a number");
             match key {
                 "binary" => spec.binary = Some(value.into()),
-                _ if kind != Kind::Steadfast => {
+                _ if kind != ServerKind::Steadfast => {
                     return Err(format!("{} takes only binary=PATH", kind.name()));
                 }
                 "shards" => spec.shards = value.parse().map_err(no_number)?,
@@ -79,25 +77,24 @@ impl FromStr for Spec {
     }
 }
 
-impl Kind {
+impl ServerKind {
     fn name(self) -> &'static str {
         match self {
             Self::Steadfast => "steadfast",
             Self::Etcd => "etcd",
-            Self::Redis | Self::RedisAlone => "redis",
+            Self::Redis | Self::RedisStandalone => "redis",
             Self::Bare => "bare",
         }
     }
 }
 
-impl Spec {
-    /// Returns what has to be started for this: Redis is measured in two forms, by what is asked of it.
-    pub(crate) fn each(self) -> Vec<Self> {
-        if self.kind != Kind::Redis {
+impl ServerSpec {
+    /// Redis is measured in two forms: replicated and standalone.
+    pub(crate) fn expand_variants(self) -> Vec<Self> {
+        if self.kind != ServerKind::Redis {
             return vec![self];
         }
-        let alone =
-            Self { name: format!("{} alone", self.name), kind: Kind::RedisAlone, ..self.clone() };
+        let alone = Self { name: format!("{} alone", self.name), kind: ServerKind::RedisStandalone, ..self.clone() };
         vec![self, alone]
     }
 }
@@ -107,16 +104,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_are_named_with_their_settings() {
-        let spec: Spec = "steadfast:shards=48,nodes=1,segment_bytes=16MiB".parse().expect("good");
+    fn server_specs_parse_with_their_settings() {
+        let spec: ServerSpec = "steadfast:shards=48,nodes=1,segment_bytes=16MiB".parse().expect("good");
         assert_eq!((spec.shards, spec.nodes), (48, 1));
         assert_eq!(spec.settings, [("STEADFAST_SEGMENT_BYTES".to_owned(), "16MiB".to_owned())]);
-        let redis: Spec = "redis:binary=/opt/redis".parse().expect("good");
-        assert_eq!(redis.each().len(), 2);
-        for bad in
-            ["", "mysql", "etcd:shards=1", "steadfast:shards=0", "steadfast:nodes=2", "steadfast:x"]
-        {
-            assert!(bad.parse::<Spec>().is_err(), "{bad}");
+        let redis: ServerSpec = "redis:binary=/opt/redis".parse().expect("good");
+        assert_eq!(redis.expand_variants().len(), 2);
+        for bad in ["", "mysql", "etcd:shards=1", "steadfast:shards=0", "steadfast:nodes=2", "steadfast:x"] {
+            assert!(bad.parse::<ServerSpec>().is_err(), "{bad}");
         }
     }
 }

@@ -8,27 +8,24 @@ use std::time::Duration;
 use httparse::{ParserConfig, Status};
 use steadfast_cli::api::problem::code;
 
-use super::{Answer, Asked, Garbage, Template, Verdict, Wrong};
-use crate::keys::{DIGITS, Digits, PREFIX};
+use super::{CheckedResponse, ExpectedResponse, MalformedResponse, RequestFailure, RequestTemplate, ResponseVerdict};
+use crate::keys::{KEY_DIGITS, KEY_PREFIX, KeyDigits};
 
 const HEAD_BYTES_MAX: usize = 64 << 10;
 const HEADERS_MAX: usize = 100;
 
-/// What reads are counted as that found something else.
-pub(crate) const OTHER_VALUE: &str = "a value that differs from the one written";
+pub(crate) const WRONG_VALUE_KIND: &str = "a value that differs from the one written";
 
 #[derive(Debug)]
-pub(crate) struct Response<'a> {
+pub(crate) struct RawHttpResponse<'a> {
     pub(crate) status: u16,
     pub(crate) body: Cow<'a, [u8]>,
-    /// How many bytes it has in all.
-    pub(crate) length: usize,
-    /// It is the last one of its connection.
-    pub(crate) closes: bool,
+    pub(crate) total_bytes: usize,
+    pub(crate) closes_connection: bool,
 }
 
-/// Returns a request without its body, which has `length` bytes.
-pub(crate) fn head(
+/// `length`: the bytes of the body.
+pub(crate) fn format_request_head(
     method: &str,
     target: &str,
     host: &str,
@@ -45,54 +42,59 @@ pub(crate) fn head(
     head + "\r\n"
 }
 
-/// Returns what writes and what reads a key.
-pub(super) fn requests(
+/// Returns the templates for a write and a read.
+pub(super) fn request_templates(
     host: &str,
     token: Option<&str>,
     ttl: Option<Duration>,
     value: &[u8],
-) -> (Template, Template) {
-    let path = format!("/v1/kv/{PREFIX}{}", "0".repeat(DIGITS));
+) -> (RequestTemplate, RequestTemplate) {
+    let path = format!("/v1/kv/{KEY_PREFIX}{}", "0".repeat(KEY_DIGITS));
     let ttl = ttl.map(|ttl| format!("?ttl={}ms", ttl.as_millis())).unwrap_or_default();
     let request = |method: &str, query: &str, value: &[u8]| {
-        let head = head(method, &format!("{path}{query}"), host, token, value.len());
-        let key_at = method.len() + 1 + path.len() - DIGITS;
-        let value_at = head.len();
-        Template { bytes: [head.as_bytes(), value].concat(), key_at, value_at }
+        let head = format_request_head(method, &format!("{path}{query}"), host, token, value.len());
+        let key_offset = method.len() + 1 + path.len() - KEY_DIGITS;
+        let value_offset = head.len();
+        RequestTemplate { bytes: [head.as_bytes(), value].concat(), key_offset, value_offset }
     };
     (request("PUT", &ttl, value), request("GET", "", &[]))
 }
 
-pub(super) fn answer(
+pub(super) fn check_response(
     bytes: &[u8],
-    asked: Asked,
-    is_value: impl Fn(&[u8], &Digits) -> bool,
-) -> Result<Option<Answer>, Garbage> {
-    let Some(response) = response(bytes)? else { return Ok(None) };
+    asked: ExpectedResponse,
+    is_value: impl Fn(&[u8], &KeyDigits) -> bool,
+) -> Result<Option<CheckedResponse>, MalformedResponse> {
+    let Some(response) = parse_response(bytes)? else { return Ok(None) };
     let verdict = match (response.status, asked) {
-        (200 | 201, Asked::Write) => Verdict::Right,
-        (200, Asked::Read(key)) if is_value(&response.body, &key) => Verdict::Right,
-        (200, Asked::Read(_)) => Verdict::Wrong(unexpected(&response.body)),
-        (404, Asked::Read(_)) if code_of(&response.body) == code::KEY_NOT_FOUND => Verdict::Absent,
-        _ => Verdict::Wrong(refused(&response)),
+        (200 | 201, ExpectedResponse::Write) => ResponseVerdict::Correct,
+        (200, ExpectedResponse::Read(key)) if is_value(&response.body, &key) => ResponseVerdict::Correct,
+        (200, ExpectedResponse::Read(_)) => ResponseVerdict::Failed(wrong_value_failure(&response.body)),
+        (404, ExpectedResponse::Read(_)) if problem_code(&response.body) == code::KEY_NOT_FOUND => {
+            ResponseVerdict::Miss
+        }
+        _ => ResponseVerdict::Failed(failure_from_status(&response)),
     };
-    Ok(Some(Answer { length: response.length, verdict, closes: response.closes }))
+    Ok(Some(CheckedResponse {
+        total_bytes: response.total_bytes,
+        verdict,
+        closes_connection: response.closes_connection,
+    }))
 }
 
-/// Returns what a value is called that is not the one that was written.
-pub(super) fn unexpected(value: &[u8]) -> Wrong {
+pub(super) fn wrong_value_failure(value: &[u8]) -> RequestFailure {
     let text = String::from_utf8_lossy(&value[..value.len().min(40)]);
-    Wrong::new(OTHER_VALUE, format!("{} bytes: {text}", value.len()))
+    RequestFailure::new(WRONG_VALUE_KIND, format!("{} bytes: {text}", value.len()))
 }
 
-/// Returns the code of a problem; nothing if it is none.
-fn code_of(body: &[u8]) -> String {
+/// Empty if the body is not a problem document.
+fn problem_code(body: &[u8]) -> String {
     let problem = serde_json::from_slice::<serde_json::Value>(body).unwrap_or_default();
     problem["code"].as_str().unwrap_or_default().to_owned()
 }
 
-/// Returns what a refusal is counted as: its status, and the code if it is a problem of ours.
-pub(super) fn refused(response: &Response<'_>) -> Wrong {
+/// The failure's kind is the status, plus the problem code if there is one.
+pub(super) fn failure_from_status(response: &RawHttpResponse<'_>) -> RequestFailure {
     let problem = serde_json::from_slice::<serde_json::Value>(&response.body).unwrap_or_default();
     let text = |names: [&str; 3]| names.iter().find_map(|name| problem[name].as_str());
     let kind = format!("{} {}", response.status, text(["code", "", ""]).unwrap_or_default());
@@ -100,28 +102,21 @@ pub(super) fn refused(response: &Response<'_>) -> Wrong {
         || String::from_utf8_lossy(&response.body[..response.body.len().min(100)]).into_owned(),
         str::to_owned,
     );
-    Wrong::new(kind.trim_end(), example)
+    RequestFailure::new(kind.trim_end(), example)
 }
 
-/// Reads the first answer among `bytes`. `None`: it is not whole yet.
-pub(crate) fn response(bytes: &[u8]) -> Result<Option<Response<'_>>, Garbage> {
-    let no_http =
-        || Garbage(format!("no HTTP: {}", String::from_utf8_lossy(&bytes[..bytes.len().min(40)])));
+/// Returns `None` if the first response is incomplete.
+pub(crate) fn parse_response(bytes: &[u8]) -> Result<Option<RawHttpResponse<'_>>, MalformedResponse> {
+    let no_http = || MalformedResponse(format!("no HTTP: {}", String::from_utf8_lossy(&bytes[..bytes.len().min(40)])));
     let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
     let mut head = httparse::Response::new(&mut []);
-    let at = match ParserConfig::default().parse_response_with_uninit_headers(
-        &mut head,
-        bytes,
-        &mut headers,
-    ) {
+    let at = match ParserConfig::default().parse_response_with_uninit_headers(&mut head, bytes, &mut headers) {
         Ok(Status::Complete(length)) => length,
         Ok(Status::Partial) if bytes.len() <= HEAD_BYTES_MAX => return Ok(None),
-        Ok(Status::Partial) => return Err(Garbage("a response with oversized headers".to_owned())),
+        Ok(Status::Partial) => return Err(MalformedResponse("a response with oversized headers".to_owned())),
         Err(_) => return Err(no_http()),
     };
-    let header = |name: &str| {
-        head.headers.iter().find(|it| it.name.eq_ignore_ascii_case(name)).map(|it| it.value)
-    };
+    let header = |name: &str| head.headers.iter().find(|it| it.name.eq_ignore_ascii_case(name)).map(|it| it.value);
     let (status, rest) = (head.code.unwrap_or_default(), &bytes[at..]);
     let body = if matches!(status, 100..200 | 204 | 304) {
         Some((Cow::Borrowed(&rest[..0]), 0))
@@ -129,18 +124,18 @@ pub(crate) fn response(bytes: &[u8]) -> Result<Option<Response<'_>>, Garbage> {
         let length = str::from_utf8(length).ok().and_then(|text| text.parse::<usize>().ok());
         rest.get(..length.ok_or_else(no_http)?).map(|body| (Cow::Borrowed(body), body.len()))
     } else if header("transfer-encoding").is_some_and(|it| it.eq_ignore_ascii_case(b"chunked")) {
-        chunked(rest)?.map(|(body, length)| (Cow::Owned(body), length))
+        decode_chunked_body(rest)?.map(|(body, length)| (Cow::Owned(body), length))
     } else {
-        return Err(Garbage("a response without a length".to_owned()));
+        return Err(MalformedResponse("a response without a length".to_owned()));
     };
-    let closes = header("connection")
-        .map_or(head.version == Some(0), |it| it.eq_ignore_ascii_case(b"close"));
-    Ok(body.map(|(body, length)| Response { status, body, length: at + length, closes }))
+    let closes_connection =
+        header("connection").map_or(head.version == Some(0), |it| it.eq_ignore_ascii_case(b"close"));
+    Ok(body.map(|(body, length)| RawHttpResponse { status, body, total_bytes: at + length, closes_connection }))
 }
 
-/// Joins the chunks of a body. Returns it, and how many bytes it took.
-fn chunked(bytes: &[u8]) -> Result<Option<(Vec<u8>, usize)>, Garbage> {
-    let garbage = || Garbage("a malformed chunk".to_owned());
+/// Returns the body and the number of bytes consumed.
+fn decode_chunked_body(bytes: &[u8]) -> Result<Option<(Vec<u8>, usize)>, MalformedResponse> {
+    let garbage = || MalformedResponse("a malformed chunk".to_owned());
     let (mut body, mut at) = (Vec::new(), 0);
     loop {
         let size = httparse::parse_chunk_size(&bytes[at..]).ok().ok_or_else(garbage)?;

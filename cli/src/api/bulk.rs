@@ -58,7 +58,7 @@ pub struct LineOf<Items> {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub items: Option<Items>,
     /// When the fields of a hash expire, in Unix milliseconds: a number for each, and 0 for one that does not.
-    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "deadlines")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "deserialize_deadlines")]
     pub fields_expire_at_ms: Option<Vec<u64>>,
     /// Whether the items continue the previous line, which has the same key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -78,13 +78,13 @@ pub struct LineOf<Items> {
 }
 
 /// More fields than a line of 8 MiB can have: with its value and deadline each takes six bytes.
-const DEADLINES_MAX: usize = (8 << 20) / 6;
+const FIELD_DEADLINES_MAX: usize = (8 << 20) / 6;
 
 /// Reads the deadlines of fields, and stops at too many: each takes four times its text in memory.
-fn deadlines<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<u64>>, D::Error> {
-    struct Deadlines;
+fn deserialize_deadlines<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<u64>>, D::Error> {
+    struct DeadlinesVisitor;
 
-    impl<'de> Visitor<'de> for Deadlines {
+    impl<'de> Visitor<'de> for DeadlinesVisitor {
         type Value = Option<Vec<u64>>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -98,7 +98,7 @@ fn deadlines<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<u6
         fn visit_seq<A: SeqAccess<'de>>(self, mut numbers: A) -> Result<Self::Value, A::Error> {
             let mut all = Vec::new();
             while let Some(number) = numbers.next_element()? {
-                if all.len() == DEADLINES_MAX {
+                if all.len() == FIELD_DEADLINES_MAX {
                     return Err(Error::custom("fields_expire_at_ms has more numbers than fields"));
                 }
                 all.push(number);
@@ -107,7 +107,7 @@ fn deadlines<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<u6
         }
     }
 
-    deserializer.deserialize_any(Deadlines)
+    deserializer.deserialize_any(DeadlinesVisitor)
 }
 
 /// The first line of an export.
@@ -159,12 +159,12 @@ pub struct ImportAnswer {
 }
 
 /// What some readers take for line ends, and JSON does not escape by itself.
-const BREAKS: [char; 3] = ['\u{85}', '\u{2028}', '\u{2029}'];
+const UNICODE_LINE_BREAKS: [char; 3] = ['\u{85}', '\u{2028}', '\u{2029}'];
 
 /// Writes JSON that stays one line for every reader.
-struct OneLine;
+struct SingleLineFormatter;
 
-impl Formatter for OneLine {
+impl Formatter for SingleLineFormatter {
     fn write_string_fragment<W>(&mut self, writer: &mut W, fragment: &str) -> io::Result<()>
     where
         W: ?Sized + io::Write,
@@ -172,8 +172,8 @@ impl Formatter for OneLine {
         if fragment.is_ascii() {
             return writer.write_all(fragment.as_bytes());
         }
-        for part in fragment.split_inclusive(BREAKS) {
-            let text = part.trim_end_matches(BREAKS);
+        for part in fragment.split_inclusive(UNICODE_LINE_BREAKS) {
+            let text = part.trim_end_matches(UNICODE_LINE_BREAKS);
             writer.write_all(text.as_bytes())?;
             for broken in part[text.len()..].chars() {
                 write!(writer, "\\u{:04x}", u32::from(broken))?;
@@ -198,7 +198,7 @@ impl Line {
 
     /// Appends the line, with its end, to `out`.
     pub fn push_to(&self, out: &mut Vec<u8>) {
-        let mut serializer = Serializer::with_formatter(&mut *out, OneLine);
+        let mut serializer = Serializer::with_formatter(&mut *out, SingleLineFormatter);
         self.serialize(&mut serializer).expect("strings and numbers become JSON");
         out.push(b'\n');
     }
@@ -207,8 +207,7 @@ impl Line {
 impl Manifest {
     /// Returns why these lines cannot be imported, if they cannot.
     pub fn unreadable(&self) -> Option<String> {
-        (self.format != FORMAT)
-            .then(|| format!("its format is {}; this version reads {FORMAT}", self.format))
+        (self.format != FORMAT).then(|| format!("its format is {}; this version reads {FORMAT}", self.format))
     }
 }
 
@@ -217,17 +216,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deadlines_of_fields_are_bounded_while_they_are_read() {
+    fn field_deadline_count_is_limited_during_parsing() {
         let read = |list: &str| {
             let line = serde_json::from_str::<Line>(&format!("{{\"fields_expire_at_ms\":{list}}}"));
             line.map(|line| line.fields_expire_at_ms).ok()
         };
         assert_eq!([read("null"), read("[0,7]")], [Some(None), Some(Some(vec![0, 7]))]);
-        assert_eq!(read(&format!("[{}0]", "0,".repeat(DEADLINES_MAX))), None);
+        assert_eq!(read(&format!("[{}0]", "0,".repeat(FIELD_DEADLINES_MAX))), None);
     }
 
     #[test]
-    fn a_line_is_one_line_for_every_reader() {
+    fn unicode_line_breaks_are_escaped() {
         let value = "\u{85}one\u{e9}\n\u{2028}\u{2029}two\u{2028}";
         let line = Line { key: Some("a".into()), value: Some(value.into()), ..Line::default() };
         let mut out = Vec::new();

@@ -12,11 +12,11 @@ pub struct InitRequest {
     /// The nodes' peer addresses, `host:port`. The first becomes node 1, and so on.
     pub nodes: Vec<String>,
     /// Number of data shards. Cannot be changed later.
-    #[serde(default = "shards_default")]
+    #[serde(default = "default_shard_count")]
     pub shards: u32,
     /// Replicas per shard: odd, and at most the number of nodes. A single-node cluster has one
     /// until it grows to three nodes.
-    #[serde(default = "replicas_default")]
+    #[serde(default = "default_replica_count")]
     pub replicas: u32,
 }
 
@@ -25,11 +25,11 @@ pub const SHARDS_DEFAULT: u32 = 6;
 /// Replicas of each of its shards by default.
 pub const REPLICAS_DEFAULT: u32 = 3;
 
-fn shards_default() -> u32 {
+fn default_shard_count() -> u32 {
     SHARDS_DEFAULT
 }
 
-fn replicas_default() -> u32 {
+fn default_replica_count() -> u32 {
     REPLICAS_DEFAULT
 }
 
@@ -159,17 +159,17 @@ pub struct NodeView {
 }
 
 /// How long a heartbeat counts as recent. Nodes exchange one every second.
-const HEARD_MS_MAX: u64 = 3_000;
+const HEARTBEAT_AGE_MS_MAX: u64 = 3_000;
 /// A message received this soon after a connection broke may have been in flight already.
-const TAIL_MS_MAX: u64 = 100;
+const IN_FLIGHT_MS_MAX: u64 = 100;
 
 impl NodeView {
     /// Whether the reporting node is in contact with this one: it heard from it recently, and after
     /// its last failed attempt to connect. That attempt fails at once if the process is dead.
     pub fn is_heard(&self) -> bool {
         let failing_ms = self.unreachable.as_ref().map_or(u64::MAX, |it| it.for_ms);
-        let heard = self.heard_ms_ago.filter(|ms| *ms <= HEARD_MS_MAX);
-        heard.is_some_and(|ms| ms.saturating_add(TAIL_MS_MAX) < failing_ms)
+        let heard = self.heard_ms_ago.filter(|ms| *ms <= HEARTBEAT_AGE_MS_MAX);
+        heard.is_some_and(|ms| ms.saturating_add(IN_FLIGHT_MS_MAX) < failing_ms)
     }
 }
 

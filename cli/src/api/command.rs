@@ -12,7 +12,7 @@ use super::key::{Shown, from_key64, shown};
 pub const PATH: &str = "/v1/command";
 
 /// The largest whole number that every reader of JSON keeps exactly.
-const EXACT_MAX: u64 = 1 << 53;
+const JSON_SAFE_INTEGER_MAX: u64 = 1 << 53;
 
 /// A command and its arguments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -56,7 +56,7 @@ impl Word {
 
     /// Returns a number in a form that keeps all its digits.
     pub fn of_integer(number: i64) -> Self {
-        if number.unsigned_abs() <= EXACT_MAX {
+        if number.unsigned_abs() <= JSON_SAFE_INTEGER_MAX {
             Self::Integer(number)
         } else {
             Self::Text(number.to_string())

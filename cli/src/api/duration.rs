@@ -4,9 +4,7 @@ use std::time::Duration;
 
 /// Why a text is no duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "\"{text}\" is not a duration; use a whole number with ms, s, m, h or d, such as 500ms or 60s"
-)]
+#[error("\"{text}\" is not a duration; use a whole number with ms, s, m, h or d, such as 500ms or 60s")]
 pub struct NoDuration {
     /// What was written.
     pub text: String,
@@ -39,7 +37,7 @@ pub fn format_ms(ms: u64) -> String {
     }
 }
 
-pub(crate) fn whole_ms(duration: Duration) -> u64 {
+pub(crate) fn duration_to_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -48,10 +46,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_number_and_one_unit() {
-        for (text, ms) in
-            [("1ms", 1), ("60s", 60_000), ("5m", 300_000), ("2h", 7_200_000), ("1d", 86_400_000)]
-        {
+    fn duration_is_one_number_and_one_unit() {
+        for (text, ms) in [("1ms", 1), ("60s", 60_000), ("5m", 300_000), ("2h", 7_200_000), ("1d", 86_400_000)] {
             assert_eq!(parse_ms(text), Ok(ms), "{text}");
             assert_eq!(parse_ms(&format_ms(ms)), Ok(ms), "{text}");
         }
@@ -59,12 +55,9 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_refused() {
+    fn malformed_durations_are_refused() {
         let huge = format!("{}h", u64::MAX);
-        for text in [
-            "", "60", "s", "-1s", "+1s", "1.5s", "1 s", "1S", "1D", "1h30m", " 1s", "\u{661}s",
-            &huge,
-        ] {
+        for text in ["", "60", "s", "-1s", "+1s", "1.5s", "1 s", "1S", "1D", "1h30m", " 1s", "\u{661}s", &huge] {
             assert!(parse_ms(text).is_err(), "{text:?}");
         }
     }

@@ -16,14 +16,11 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 /// Written without padding, read with or without.
 const BASE64URL: GeneralPurpose = GeneralPurpose::new(
     &URL_SAFE,
-    GeneralPurposeConfig::new()
-        .with_encode_padding(false)
-        .with_decode_padding_mode(DecodePaddingMode::Indifferent),
+    GeneralPurposeConfig::new().with_encode_padding(false).with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
 /// What a path cannot hold as it is.
-const ESCAPED: &AsciiSet =
-    &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
+const PATH_ESCAPE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
 
 /// Where the keys are.
 pub const PATH: &str = "/v1/kv";
@@ -38,7 +35,7 @@ pub fn target_at(path: &str, key: &[u8]) -> String {
     if needs_key64(key) {
         format!("{path}?key64={}", to_key64(key))
     } else {
-        format!("{path}/{}", percent_encoding::percent_encode(key, ESCAPED))
+        format!("{path}/{}", percent_encoding::percent_encode(key, PATH_ESCAPE_SET))
     }
 }
 
@@ -60,7 +57,8 @@ pub fn from_key64(text: &[u8]) -> Option<Vec<u8>> {
 /// Undoes percent-encoding, once. `None`: some `%` is not followed by two hexadecimal digits.
 pub fn percent_decode(raw: &str) -> Option<Cow<'_, [u8]>> {
     let bytes = raw.as_bytes();
-    let escapes_well = |at: usize| matches!(bytes.get(at + 1..at + 3), Some(hex) if hex.iter().all(u8::is_ascii_hexdigit));
+    let escapes_well =
+        |at: usize| matches!(bytes.get(at + 1..at + 3), Some(hex) if hex.iter().all(u8::is_ascii_hexdigit));
     let well = (0..bytes.len()).filter(|&at| bytes[at] == b'%').all(escapes_well);
     well.then(|| percent_encoding::percent_decode(bytes).into())
 }
@@ -87,7 +85,7 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(key: &[u8], expected: &str) {
+    fn assert_key_target(key: &[u8], expected: &str) {
         assert_eq!(target(key), expected);
         let decoded = match expected.strip_prefix("/v1/kv?key64=") {
             Some(text) => from_key64(text.as_bytes()).expect("our own base64"),
@@ -97,15 +95,15 @@ mod tests {
     }
 
     #[test]
-    fn every_key_has_a_target_that_leads_back() {
-        check(b"cart/42", "/v1/kv/cart/42");
-        check(b"a b\xff?#%", "/v1/kv/a%20b%FF%3F%23%25");
-        check(b".hidden/..x", "/v1/kv/.hidden/..x");
-        check(b"a/../b", "/v1/kv?key64=YS8uLi9i");
-        check(b".", "/v1/kv?key64=Lg");
-        check(b"/a", "/v1/kv?key64=L2E");
-        check(b"a/", "/v1/kv?key64=YS8");
-        check(b"a//b", "/v1/kv?key64=YS8vYg");
+    fn keys_round_trip_through_url_paths() {
+        assert_key_target(b"cart/42", "/v1/kv/cart/42");
+        assert_key_target(b"a b\xff?#%", "/v1/kv/a%20b%FF%3F%23%25");
+        assert_key_target(b".hidden/..x", "/v1/kv/.hidden/..x");
+        assert_key_target(b"a/../b", "/v1/kv?key64=YS8uLi9i");
+        assert_key_target(b".", "/v1/kv?key64=Lg");
+        assert_key_target(b"/a", "/v1/kv?key64=L2E");
+        assert_key_target(b"a/", "/v1/kv?key64=YS8");
+        assert_key_target(b"a//b", "/v1/kv?key64=YS8vYg");
     }
 
     #[test]

@@ -10,7 +10,7 @@ use super::KEY_BYTES_MAX;
 use super::number::Exact;
 use super::ops::{Op, OpResult};
 use super::problem::Retry;
-use super::schema::{BASE64URL, one_of_each};
+use super::schema::{BASE64URL, exactly_one_per_group};
 
 /// Where many keys are read.
 pub const MGET_PATH: &str = "/v1/mget";
@@ -22,7 +22,7 @@ pub const ITEMS_MAX: usize = 1_000;
 /// The keys to read. Give exactly one of the two fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(extend("allOf" = one_of_each(&[&["keys", "keys64"]])))]
+#[schemars(extend("allOf" = exactly_one_per_group(&[&["keys", "keys64"]])))]
 pub struct MgetRequest {
     /// The keys, if all are UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]

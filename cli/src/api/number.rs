@@ -24,7 +24,7 @@ impl<T: Display> Serialize for Exact<T> {
 
 impl<'de, T: FromStr + TryFrom<i64> + TryFrom<u64>> Deserialize<'de> for Exact<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(Either(PhantomData))
+        deserializer.deserialize_any(NumberOrStringVisitor(PhantomData))
     }
 }
 
@@ -75,9 +75,9 @@ impl JsonSchema for Exact<u64> {
 }
 
 /// Reads a number or its text.
-struct Either<T>(PhantomData<T>);
+struct NumberOrStringVisitor<T>(PhantomData<T>);
 
-impl<T: FromStr + TryFrom<i64> + TryFrom<u64>> Visitor<'_> for Either<T> {
+impl<T: FromStr + TryFrom<i64> + TryFrom<u64>> Visitor<'_> for NumberOrStringVisitor<T> {
     type Value = Exact<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_digit_is_lost() {
+    fn large_integers_round_trip_exactly() {
         for number in [i64::MIN, -1, 0, i64::MAX] {
             let text = serde_json::to_string(&Exact(number)).expect("a number");
             assert_eq!(text, format!("\"{number}\""));

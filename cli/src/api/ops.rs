@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 
 use super::key::{Shown, from_key64, shown};
 use super::number::Exact;
-use super::schema::{BASE64URL, BASE64URL_OR_NONE, DURATION, one_field, one_of_each};
+use super::schema::{BASE64URL, BASE64URL_OR_NONE, DURATION, exactly_one_per_group, merge_single_field_variants};
 use super::ttl::Ttl;
 use super::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 /// One operation, keyed by its name: `{"put": {"key": "a", "value": "1"}}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-#[schemars(transform = one_field)]
+#[schemars(transform = merge_single_field_variants)]
 pub enum Op {
     /// Reads a key.
     Get(GetOp),
@@ -62,7 +62,7 @@ impl Op {
             Self::Delete(it) => (&it.key, &it.key64),
             Self::Incr(it) => (&it.key, &it.key64),
         };
-        named(key.as_ref(), key64.as_ref())
+        key_from_text_or_base64(key.as_ref(), key64.as_ref())
     }
 }
 
@@ -75,7 +75,7 @@ pub fn text_or_base64(bytes: &[u8]) -> (Option<String>, Option<String>) {
 }
 
 /// Returns the key that is named as text, or else as base64url.
-pub(crate) fn named(key: Option<&String>, key64: Option<&String>) -> Option<Vec<u8>> {
+pub(crate) fn key_from_text_or_base64(key: Option<&String>, key64: Option<&String>) -> Option<Vec<u8>> {
     match (key, key64) {
         (Some(key), _) => Some(key.clone().into_bytes()),
         (None, Some(key64)) => from_key64(key64.as_bytes()),
@@ -86,7 +86,7 @@ pub(crate) fn named(key: Option<&String>, key64: Option<&String>) -> Option<Vec<
 /// The key to read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(extend("allOf" = one_of_each(&[&["key", "key64"]])))]
+#[schemars(extend("allOf" = exactly_one_per_group(&[&["key", "key64"]])))]
 pub struct GetOp {
     /// The key, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -101,7 +101,7 @@ pub struct GetOp {
 /// The key and value to store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(extend("allOf" = one_of_each(&[&["key", "key64"], &["value", "value64"]])))]
+#[schemars(extend("allOf" = exactly_one_per_group(&[&["key", "key64"], &["value", "value64"]])))]
 pub struct PutOp {
     /// The key, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -131,7 +131,7 @@ pub struct PutOp {
 /// The key to delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(extend("allOf" = one_of_each(&[&["key", "key64"]])))]
+#[schemars(extend("allOf" = exactly_one_per_group(&[&["key", "key64"]])))]
 pub struct DeleteOp {
     /// The key, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -149,7 +149,7 @@ pub struct DeleteOp {
 /// An increment, with the same fields as `POST /v1/incr/{key}`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(extend("allOf" = one_of_each(&[&["key", "key64"]])))]
+#[schemars(extend("allOf" = exactly_one_per_group(&[&["key", "key64"]])))]
 pub struct IncrOp {
     /// The key, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -186,7 +186,7 @@ pub struct IncrOp {
 /// A precondition on a key. Give exactly one of the two fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(extend("allOf" = one_of_each(&[&["exists", "revision"]])))]
+#[schemars(extend("allOf" = exactly_one_per_group(&[&["exists", "revision"]])))]
 pub struct Must {
     /// Whether the key must exist or must not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -199,7 +199,7 @@ pub struct Must {
 /// The result of an executed operation, keyed by its name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-#[schemars(transform = one_field)]
+#[schemars(transform = merge_single_field_variants)]
 pub enum OpResult {
     /// The key was read.
     Get(GetResult),

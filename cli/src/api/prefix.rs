@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::KEY_BYTES_MAX;
-use super::schema::{BASE64URL, one_of_each};
+use super::schema::{BASE64URL, exactly_one_per_group};
 
 /// Where the request is sent.
 pub const PATH: &str = "/v1/delete-prefix";
@@ -12,7 +12,7 @@ pub const PATH: &str = "/v1/delete-prefix";
 /// The prefix of the keys to delete. It must not be empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(extend("allOf" = one_of_each(&[&["prefix", "prefix64"]])))]
+#[schemars(extend("allOf" = exactly_one_per_group(&[&["prefix", "prefix64"]])))]
 pub struct DeletePrefixRequest {
     /// The prefix, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]

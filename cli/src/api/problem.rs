@@ -23,8 +23,7 @@ pub mod code {
     /// Bootstrap is incomplete; repeating the request resumes it.
     pub const INIT_UNFINISHED: &str = "init-unfinished";
     /// The codes for something that does not exist.
-    pub const NOT_FOUND: [&str; 4] =
-        [KEY_NOT_FOUND, NO_SUCH_SHARD, NO_SUCH_NODE, NO_SUCH_OPERATION];
+    pub const NOT_FOUND: [&str; 4] = [KEY_NOT_FOUND, NO_SUCH_SHARD, NO_SUCH_NODE, NO_SUCH_OPERATION];
     /// The condition of a write did not hold.
     pub const PRECONDITION_FAILED: &str = "precondition-failed";
     /// What is stored is no number that could be added to.
@@ -42,8 +41,7 @@ pub mod code {
     /// The keys of a transaction are in several slots.
     pub const CROSS_SLOT: &str = "cross-slot";
     /// The codes for an increment that was rejected because of the key's value.
-    pub const UNCOUNTED: [&str; 5] =
-        [NOT_A_NUMBER, PAST_BOUND, OVERFLOW, COMMAND_FAILED, WRONG_TYPE];
+    pub const UNCOUNTED: [&str; 5] = [NOT_A_NUMBER, PAST_BOUND, OVERFLOW, COMMAND_FAILED, WRONG_TYPE];
     /// The key cannot be sent in a path.
     pub const KEY_NEEDS_KEY64: &str = "key-needs-key64";
     /// Another node leads, and the request was not to be forwarded.

@@ -16,11 +16,11 @@ pub const DURATION: &str = "^0*[1-9][0-9]{0,12}(ms|s|m|h|d)$";
 /// Reports that of each of these groups exactly one field has a value.
 ///
 /// Expressed with conditionals, because client generators turn alternatives into separate types.
-pub(super) fn one_of_each(groups: &[&[&str]]) -> Value {
-    groups.iter().map(|fields| one_of(fields)).collect()
+pub(super) fn exactly_one_per_group(groups: &[&[&str]]) -> Value {
+    groups.iter().map(|fields| exactly_one_of(fields)).collect()
 }
 
-fn one_of(fields: &[&str]) -> Value {
+fn exactly_one_of(fields: &[&str]) -> Value {
     let (first, others) = fields.split_first().expect("a group has fields");
     let has_first = json!({
         "required": [first],
@@ -31,12 +31,12 @@ fn one_of(fields: &[&str]) -> Value {
     }
     let none = others.iter().map(|field| ((*field).to_owned(), json!({ "type": "null" })));
     let none: Map<String, Value> = none.collect();
-    json!({ "if": has_first, "then": { "properties": none }, "else": one_of(others) })
+    json!({ "if": has_first, "then": { "properties": none }, "else": exactly_one_of(others) })
 }
 
 /// Turns alternatives of one field each into an object that has one of these fields: the same values, and
 /// one type in a client.
-pub(super) fn one_field(schema: &mut Schema) {
+pub(super) fn merge_single_field_variants(schema: &mut Schema) {
     let Some(Value::Array(alternatives)) = schema.remove("oneOf") else { return };
     let properties = alternatives.into_iter().filter_map(|mut it| {
         let Value::Object(properties) = it["properties"].take() else { return None };

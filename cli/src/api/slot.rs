@@ -7,11 +7,11 @@ pub const COUNT: u16 = 16_384;
 /// that related keys can be kept together.
 pub fn of(key: &[u8]) -> u16 {
     const CRC16: crc::Crc<u16> = crc::Crc::<u16>::new(&crc::CRC_16_XMODEM);
-    CRC16.checksum(tag(key)) % COUNT
+    CRC16.checksum(hash_tag(key)) % COUNT
 }
 
 /// Returns the part of `key` that is hashed.
-fn tag(key: &[u8]) -> &[u8] {
+fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|&byte| byte == b'{') else { return key };
     let rest = &key[open + 1..];
     match rest.iter().position(|&byte| byte == b'}') {
@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_are_those_of_redis_cluster() {
+    fn slots_match_redis_cluster() {
         assert_eq!(of(b"123456789"), 12_739);
         assert_eq!(of(b"{user1000}.following"), of(b"{user1000}.followers"));
         assert_eq!(of(b"foo{}{bar}"), CRC_OF_FOO_BAR);

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::number::Exact;
 use super::ops::{Op, OpResult};
-use super::schema::{BASE64URL, BASE64URL_OR_NONE, one_of_each};
+use super::schema::{BASE64URL, BASE64URL_OR_NONE, exactly_one_per_group};
 use super::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 /// Where transactions are sent.
@@ -31,7 +31,7 @@ pub struct TxnRequest {
 /// A condition on a key: one of `exists`, `revision` or a value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(extend("allOf" = one_of_each(&[&["key", "key64"], &["exists", "revision", "value", "value64"]])))]
+#[schemars(extend("allOf" = exactly_one_per_group(&[&["key", "key64"], &["exists", "revision", "value", "value64"]])))]
 pub struct TxnCondition {
     /// The key, if it is UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -114,16 +114,10 @@ impl fmt::Display for GrantView {
         let Self { admin: false, read, write, watch, channels, commands } = self else {
             return f.write_str("everything");
         };
-        let lists = [
-            ("write", write),
-            ("read", read),
-            ("watch", watch),
-            ("channels", channels),
-            ("commands", commands),
-        ];
+        let lists =
+            [("write", write), ("read", read), ("watch", watch), ("channels", channels), ("commands", commands)];
         let lists = lists.iter().filter(|(_, list)| !list.is_empty() && **list != ["+@all"]);
-        let parts: Vec<_> =
-            lists.map(|(name, list)| format!("{name} {}", list.join(" "))).collect();
+        let parts: Vec<_> = lists.map(|(name, list)| format!("{name} {}", list.join(" "))).collect();
         f.write_str(&if parts.is_empty() { "no keys".to_owned() } else { parts.join("; ") })
     }
 }

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::number::Exact;
-use super::ops::named;
+use super::ops::key_from_text_or_base64;
 
 /// Where keys are watched.
 pub const WATCH_PATH: &str = "/v1/watch";
@@ -61,6 +61,6 @@ pub enum WatchEventKind {
 impl WatchEvent {
     /// Returns the key that changed, if one did.
     pub fn key(&self) -> Option<Vec<u8>> {
-        named(self.key.as_ref(), self.key64.as_ref())
+        key_from_text_or_base64(self.key.as_ref(), self.key64.as_ref())
     }
 }

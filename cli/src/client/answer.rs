@@ -5,31 +5,31 @@ use reqwest::StatusCode;
 use reqwest::header::{HeaderMap, LOCATION};
 use serde::de::DeserializeOwned;
 
-use super::endpoint::endpoint;
+use super::endpoint::parse_endpoint;
 use super::error::{ClientError, root_cause};
 use crate::api::problem::Problem;
 
 /// Maximum redirects of one request: leaders may change on the way.
 pub(super) const REDIRECTS_MAX: usize = 3;
 /// Maximum response size. The largest legitimate one is a value.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct ApiResponse {
     pub(super) endpoint: String,
     pub(super) status: StatusCode,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
 }
 
-impl Answer {
+impl ApiResponse {
     /// Returns the endpoint that a redirect names. Its path and query are those that were asked for.
-    pub(super) fn redirected_to(&self) -> Result<String, ClientError> {
+    pub(super) fn redirect_endpoint(&self) -> Result<String, ClientError> {
         let location = self.headers.get(LOCATION).and_then(|location| location.to_str().ok());
         let parts = location.and_then(|location| location.split_once("://"));
         let next = parts.and_then(|(scheme, rest)| {
             let authority = rest.split(['/', '?']).next()?;
-            endpoint(&format!("{scheme}://{authority}"), "").ok()
+            parse_endpoint(&format!("{scheme}://{authority}"), "").ok()
         });
         next.ok_or_else(|| ClientError::Strange {
             endpoint: self.endpoint.clone(),
@@ -39,7 +39,7 @@ impl Answer {
     }
 
     /// Turns everything but a success into an error.
-    pub(super) fn checked(self, mutates: bool) -> Result<Self, ClientError> {
+    pub(super) fn error_for_status(self, mutates: bool) -> Result<Self, ClientError> {
         if self.status.is_success() || self.status == StatusCode::NOT_MODIFIED {
             return Ok(self);
         }
@@ -60,7 +60,7 @@ impl Answer {
         }
     }
 
-    pub(super) fn json<T: DeserializeOwned>(&self, mutates: bool) -> Result<T, ClientError> {
+    pub(super) fn parse_json<T: DeserializeOwned>(&self, mutates: bool) -> Result<T, ClientError> {
         serde_json::from_slice(&self.body).map_err(|error| ClientError::Strange {
             endpoint: self.endpoint.clone(),
             why: format!("sent an unexpected response: {error}"),
@@ -70,21 +70,21 @@ impl Answer {
 }
 
 /// Reads a whole body, up to a bound.
-pub(super) async fn read_body(mut response: reqwest::Response) -> Result<Bytes, String> {
+pub(super) async fn read_limited_body(mut response: reqwest::Response) -> Result<Bytes, String> {
     let mut body = BytesMut::new();
     while let Some(chunk) = response.chunk().await.map_err(|error| root_cause(&error))? {
-        if ANSWER_BYTES_MAX < body.len() + chunk.len() {
-            return Err(format!("its response is longer than {ANSWER_BYTES_MAX} bytes"));
+        if RESPONSE_BYTES_MAX < body.len() + chunk.len() {
+            return Err(format!("its response is longer than {RESPONSE_BYTES_MAX} bytes"));
         }
         body.extend_from_slice(&chunk);
     }
     Ok(body.freeze())
 }
 
-pub(super) fn text(headers: &HeaderMap, name: &str) -> Option<String> {
+pub(super) fn header_text(headers: &HeaderMap, name: &str) -> Option<String> {
     headers.get(name)?.to_str().ok().map(str::to_owned)
 }
 
-pub(super) fn number<T: std::str::FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
+pub(super) fn header_number<T: std::str::FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
     headers.get(name)?.to_str().ok()?.parse().ok()
 }

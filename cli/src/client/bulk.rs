@@ -6,10 +6,10 @@ use bytes::Bytes;
 use reqwest::{Method, StatusCode};
 use tokio::time::timeout;
 
-use super::answer::{number, read_body};
+use super::answer::{header_number, read_limited_body};
 use super::error::root_cause;
 use super::kv::Consistency;
-use super::{ANSWER_GRACE, Answer, Call, Client, ClientError, push_parameter};
+use super::{ApiRequest, ApiResponse, Client, ClientError, RESPONSE_GRACE, append_query_parameter};
 use crate::api::bulk::{EXPORT_PATH, IMPORT_PATH, ImportAnswer, NDJSON};
 use crate::api::header;
 use crate::api::key::to_key64;
@@ -17,7 +17,7 @@ use crate::api::key::to_key64;
 /// Longest time that a piece of an import may take by itself: the server's longest timeout.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for a piece of an export: longer than a node tries to get it.
-const PIECE_TIMEOUT: Duration = Duration::from_secs(8);
+const EXPORT_CHUNK_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// An export in progress.
 #[derive(Debug)]
@@ -41,83 +41,73 @@ impl Client {
         consistency: Consistency,
     ) -> Result<Export, ClientError> {
         let mut target = EXPORT_PATH.to_owned();
-        push_parameter(&mut target, "prefix64", &to_key64(prefix));
+        append_query_parameter(&mut target, "prefix64", &to_key64(prefix));
         if let Some(cursor) = cursor {
-            push_parameter(&mut target, "cursor", cursor);
+            append_query_parameter(&mut target, "cursor", cursor);
         }
         if consistency != Consistency::Linearizable {
-            consistency.push_parameters(&mut target);
+            consistency.append_query_parameters(&mut target);
         }
-        let call = &Call::new(Method::GET, target);
-        let begin = |endpoint: String| async move { self.stream_from(&endpoint, call).await };
+        let call = &ApiRequest::new(Method::GET, target);
+        let begin = |endpoint: String| async move { self.open_export_stream(&endpoint, call).await };
         self.with_failover(None, self.deadline(call), begin).await
     }
 
     /// Sends a call whose answer is read piece by piece.
-    pub(super) async fn stream_from(
-        &self,
-        endpoint: &str,
-        call: &Call,
-    ) -> Result<Export, ClientError> {
-        let sending = self.request(endpoint, call, self.timeout).send();
-        let silent = || silent(endpoint);
+    pub(super) async fn open_export_stream(&self, endpoint: &str, call: &ApiRequest) -> Result<Export, ClientError> {
+        let sending = self.build_http_request(endpoint, call, self.timeout).send();
+        let silent = || stalled_export_error(endpoint);
         let sent = timeout(self.default_timeout(), sending).await.map_err(|_elapsed| silent())?;
-        let response = sent.map_err(|error| ClientError::from_send(endpoint, false, &error))?;
+        let response = sent.map_err(|error| ClientError::from_send_error(endpoint, false, &error))?;
         let endpoint = endpoint.to_owned();
         if response.status() == StatusCode::OK {
             return Ok(Export { response, endpoint });
         }
         let (status, headers) = (response.status(), response.headers().clone());
-        let body = timeout(self.default_timeout(), read_body(response)).await;
+        let body = timeout(self.default_timeout(), read_limited_body(response)).await;
         let body = body.map_err(|_elapsed| silent())?;
-        let broken =
-            |why| ClientError::NoAnswer { endpoint: endpoint.clone(), why, mutates: false };
+        let broken = |why| ClientError::NoAnswer { endpoint: endpoint.clone(), why, mutates: false };
         let body = body.map_err(broken)?;
-        let answer = Answer { endpoint: endpoint.clone(), status, headers, body };
-        answer.checked(false).and_then(|_success| {
+        let answer = ApiResponse { endpoint: endpoint.clone(), status, headers, body };
+        answer.error_for_status(false).and_then(|_success| {
             let why = format!("returned {status} instead of a stream");
             Err(ClientError::Strange { endpoint, why, mutates: false })
         })
     }
 
     fn default_timeout(&self) -> Duration {
-        self.timeout.unwrap_or(PIECE_TIMEOUT) + ANSWER_GRACE
+        self.timeout.unwrap_or(EXPORT_CHUNK_TIMEOUT) + RESPONSE_GRACE
     }
 
     /// Imports these lines, of which the first has this number. Only the first of all is a manifest.
     ///
     /// An error that [`ClientError::import_lines`] knows of leaves all lines up to that one imported.
-    pub async fn import(
-        &self,
-        lines: Bytes,
-        first_line: u64,
-        if_absent: bool,
-    ) -> Result<ImportAnswer, ClientError> {
+    pub async fn import(&self, lines: Bytes, first_line: u64, if_absent: bool) -> Result<ImportAnswer, ClientError> {
         let mut target = IMPORT_PATH.to_owned();
-        push_parameter(&mut target, "first_line", &first_line.to_string());
+        append_query_parameter(&mut target, "first_line", &first_line.to_string());
         if if_absent {
-            push_parameter(&mut target, "if_absent", "true");
+            append_query_parameter(&mut target, "if_absent", "true");
         }
-        let call = Call {
+        let call = ApiRequest {
             headers: vec![("content-type", NDJSON.to_owned())],
             body: lines,
             default_timeout: IMPORT_TIMEOUT,
-            ..Call::new(Method::POST, target)
+            ..ApiRequest::new(Method::POST, target)
         };
-        self.send(call).await?.json(true)
+        self.send(call).await?.parse_json(true)
     }
 }
 
 impl Export {
     /// Returns how old what it began with is at most, in milliseconds, where it is stale.
     pub fn staleness_ms(&self) -> Option<u64> {
-        number(self.response.headers(), header::STALENESS_MS)
+        header_number(self.response.headers(), header::STALENESS_MS)
     }
 
     /// Returns the next chunk, or `None` at the end. Without the end mark the export is truncated.
     pub async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
-        let waiting = timeout(PIECE_TIMEOUT, self.response.chunk());
-        let chunk = waiting.await.map_err(|_elapsed| silent(&self.endpoint))?;
+        let waiting = timeout(EXPORT_CHUNK_TIMEOUT, self.response.chunk());
+        let chunk = waiting.await.map_err(|_elapsed| stalled_export_error(&self.endpoint))?;
         chunk.map_err(|error| ClientError::NoAnswer {
             endpoint: self.endpoint.clone(),
             why: root_cause(&error),
@@ -130,11 +120,11 @@ impl ClientError {
     /// Returns up to which line an import is certainly done, if a node said so.
     pub fn import_lines(&self) -> Option<u64> {
         let Self::Problem { headers, .. } = self else { return None };
-        number(headers, header::IMPORT_LINES)
+        header_number(headers, header::IMPORT_LINES)
     }
 }
 
-fn silent(endpoint: &str) -> ClientError {
+fn stalled_export_error(endpoint: &str) -> ClientError {
     let why = "no response in time".to_owned();
     ClientError::NoAnswer { endpoint: endpoint.to_owned(), why, mutates: false }
 }

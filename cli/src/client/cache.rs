@@ -6,14 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use reqwest::Method;
 
-use super::answer::{number, text};
-use super::kv::{Condition, Read, as_read};
-use super::{Call, Client, ClientError, push_parameter};
-use crate::api::duration::{format_ms, whole_ms};
+use super::answer::{header_number, header_text};
+use super::kv::{Condition, Read, parse_read_response};
+use super::{ApiRequest, Client, ClientError, append_query_parameter};
+use crate::api::duration::{duration_to_ms, format_ms};
 use crate::api::{header, key};
 
 /// How long other callers wait for the one that computes the value.
-const WAIT: Duration = Duration::from_secs(10);
+const COMPUTE_WAIT: Duration = Duration::from_secs(10);
 
 /// Freshness limits for computed values. Start from [`Caching::fresh_for`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl Caching {
     /// Returns limits for values that are fresh for this long and never served stale.
     pub fn fresh_for(fresh: Duration) -> Self {
         let none = Duration::ZERO;
-        Self { fresh, stale_while_revalidate: none, stale_if_error: none, lease: WAIT }
+        Self { fresh, stale_while_revalidate: none, stale_if_error: none, lease: COMPUTE_WAIT }
     }
 
     /// Returns how long a value lives.
@@ -107,27 +107,27 @@ impl Client {
     /// Reads `key`, or grants the caller a lease to compute it. Waits while another caller holds the lease.
     pub async fn get_or_lease(&self, key: &[u8], caching: &Caching) -> Result<Leased, ClientError> {
         let mut target = key::target(key);
-        push_parameter(&mut target, "on_miss", "lease");
+        append_query_parameter(&mut target, "on_miss", "lease");
         for (name, time) in [
             ("lease", caching.lease),
             ("stale_while_revalidate", caching.stale_while_revalidate),
             ("stale_if_error", caching.stale_if_error),
-            ("wait", WAIT),
+            ("wait", COMPUTE_WAIT),
         ] {
-            let ms = whole_ms(time);
+            let ms = duration_to_ms(time);
             if 0 < ms {
-                push_parameter(&mut target, name, &format_ms(ms));
+                append_query_parameter(&mut target, name, &format_ms(ms));
             }
         }
-        let sent = self.send(Call { waits: WAIT, ..Call::new(Method::GET, target) }).await;
+        let sent = self.send(ApiRequest { long_poll_wait: COMPUTE_WAIT, ..ApiRequest::new(Method::GET, target) }).await;
         let headers = match &sent {
-            Ok(answer) => Some(&answer.headers),
+            Ok(response) => Some(&response.headers),
             Err(ClientError::Problem { headers, .. }) => Some(&**headers),
             Err(_) => None,
         };
-        let lease = headers.and_then(|headers| text(headers, header::LEASE));
-        let stale_for = headers.and_then(|headers| number(headers, header::STALE_MS));
+        let lease = headers.and_then(|headers| header_text(headers, header::LEASE));
+        let stale_for = headers.and_then(|headers| header_number(headers, header::STALE_MS));
         let stale_for = stale_for.map(Duration::from_millis);
-        Ok(Leased { read: as_read(sent)?, stale_for, lease })
+        Ok(Leased { read: parse_read_response(sent)?, stale_for, lease })
     }
 }

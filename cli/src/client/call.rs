@@ -10,7 +10,7 @@ use crate::api::duration::format_ms;
 use crate::api::{READ_TIMEOUT_DEFAULT, WRITE_TIMEOUT_DEFAULT};
 
 #[derive(Clone, Debug)]
-pub(super) struct Call {
+pub(super) struct ApiRequest {
     pub(super) method: Method,
     /// The path and the query.
     pub(super) target: String,
@@ -20,14 +20,14 @@ pub(super) struct Call {
     pub(super) shown_body: Option<Bytes>,
     pub(super) default_timeout: Duration,
     /// Extra time for a long poll.
-    pub(super) waits: Duration,
+    pub(super) long_poll_wait: Duration,
     /// Whether the server takes the caller's timeout as a parameter.
     pub(super) takes_timeout: bool,
     /// Whether it could change anything.
     pub(super) mutates: bool,
 }
 
-impl Call {
+impl ApiRequest {
     /// Returns a request without headers and body.
     pub(super) fn new(method: Method, target: String) -> Self {
         let mutates = method != Method::GET;
@@ -39,26 +39,26 @@ impl Call {
             body: Bytes::new(),
             shown_body: None,
             default_timeout: if mutates { WRITE_TIMEOUT_DEFAULT } else { READ_TIMEOUT_DEFAULT },
-            waits: Duration::ZERO,
+            long_poll_wait: Duration::ZERO,
             takes_timeout: true,
         }
     }
 
     /// Returns a read of a node's own state, whose route has no `timeout` parameter.
-    pub(super) fn local(target: impl Into<String>) -> Self {
+    pub(super) fn get_node_local(target: impl Into<String>) -> Self {
         Self { takes_timeout: false, ..Self::new(Method::GET, target.into()) }
     }
 
-    pub(super) fn within(self, default_timeout: Duration) -> Self {
+    pub(super) fn with_default_timeout(self, default_timeout: Duration) -> Self {
         Self { default_timeout, ..self }
     }
 
     pub(super) fn post_json(target: String, body: &impl Serialize) -> Self {
-        Self::of_json(target, serde_json::to_vec(body).expect("strings and numbers become JSON"))
+        Self::post_json_bytes(target, serde_json::to_vec(body).expect("strings and numbers become JSON"))
     }
 
     /// Returns a request whose body is this JSON.
-    pub(super) fn of_json(target: String, body: Vec<u8>) -> Self {
+    pub(super) fn post_json_bytes(target: String, body: Vec<u8>) -> Self {
         Self {
             headers: vec![("content-type", "application/json".to_owned())],
             body: body.into(),
@@ -67,29 +67,29 @@ impl Call {
     }
 
     /// Marks the request as read-only, whatever its method.
-    pub(super) fn reading(self) -> Self {
+    pub(super) fn read_only(self) -> Self {
         Self { mutates: false, default_timeout: READ_TIMEOUT_DEFAULT, ..self }
     }
 
-    pub(super) fn with(mut self, name: &'static str, value: &str) -> Self {
+    pub(super) fn with_header(mut self, name: &'static str, value: &str) -> Self {
         self.headers.push((name, value.to_owned()));
         self
     }
 
     /// Returns the target, with the timeout in its query.
-    pub(super) fn full_target(&self, timeout: Option<Duration>) -> String {
+    pub(super) fn target_with_timeout(&self, timeout: Option<Duration>) -> String {
         let mut target = self.target.clone();
         if let Some(timeout) = timeout.filter(|_| self.takes_timeout) {
             // A server counts whole milliseconds, and takes no less than one.
             let ms = u64::try_from(timeout.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX);
-            push_parameter(&mut target, "timeout", &format_ms(ms.max(1)));
+            append_query_parameter(&mut target, "timeout", &format_ms(ms.max(1)));
         }
         target
     }
 }
 
 /// Adds a parameter whose value needs no escaping.
-pub(super) fn push_parameter(target: &mut String, name: &str, value: &str) {
+pub(super) fn append_query_parameter(target: &mut String, name: &str, value: &str) {
     target.push(if target.contains('?') { '&' } else { '?' });
     target.push_str(name);
     target.push('=');

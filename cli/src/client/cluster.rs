@@ -5,17 +5,17 @@ use std::time::Duration;
 use reqwest::Method;
 use tokio::time::{Instant, sleep};
 
-use super::{Call, Client, ClientError};
+use super::{ApiRequest, Client, ClientError};
 use crate::api::cache::{CacheView, Rank, TopKeys};
 use crate::api::cluster::{
-    ClusterView, Eviction, InitAnswer, InitRequest, NodesView, ShardHash, ShardsView,
-    SnapshotAnswer, TransferAnswer, TransferRequest, Version, Warning,
+    ClusterView, Eviction, InitAnswer, InitRequest, NodesView, ShardHash, ShardsView, SnapshotAnswer, TransferAnswer,
+    TransferRequest, Version, Warning,
 };
 use crate::api::problem::code;
 
 /// The bootstrap timeout: the longest that the server allows.
 const INIT_TIMEOUT: Duration = Duration::from_secs(30);
-const INIT_PAUSE: Duration = Duration::from_millis(200);
+const INIT_RETRY_PAUSE: Duration = Duration::from_millis(200);
 const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for a node's background scan of its keys.
 const TOP_KEYS_TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,7 +26,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 impl Client {
     /// Bootstraps a cluster, or resumes an earlier attempt.
     pub async fn init(&self, request: &InitRequest) -> Result<InitAnswer, ClientError> {
-        let call = || Call::post_json("/v1/cluster/init".to_owned(), request).within(INIT_TIMEOUT);
+        let call = || ApiRequest::post_json("/v1/cluster/init".to_owned(), request).with_default_timeout(INIT_TIMEOUT);
         let deadline = self.deadline(&call());
         loop {
             match self.send(call()).await {
@@ -34,103 +34,100 @@ impl Client {
                 Err(ClientError::Problem { problem, .. })
                     if problem.code == code::INIT_UNFINISHED && Instant::now() < deadline =>
                 {
-                    sleep(INIT_PAUSE).await;
+                    sleep(INIT_RETRY_PAUSE).await;
                 }
-                answer => return answer?.json(true),
+                response => return response?.parse_json(true),
             }
         }
     }
 
     /// Returns the eviction policy.
     pub async fn eviction(&self) -> Result<Eviction, ClientError> {
-        self.send(Call::local("/v1/eviction")).await?.json(false)
+        self.send(ApiRequest::get_node_local("/v1/eviction")).await?.parse_json(false)
     }
 
     /// Sets the eviction policy, by its Redis name.
     pub async fn set_eviction(&self, policy: &str) -> Result<Eviction, ClientError> {
         let wanted = Eviction { policy: policy.to_owned() };
-        let call =
-            Call { method: Method::PUT, ..Call::post_json("/v1/eviction".to_owned(), &wanted) };
-        self.send(call).await?.json(true)
+        let call = ApiRequest { method: Method::PUT, ..ApiRequest::post_json("/v1/eviction".to_owned(), &wanted) };
+        self.send(call).await?.parse_json(true)
     }
 
     /// Returns the cache statistics of the node at `endpoint`.
     pub async fn cache(&self, endpoint: &str) -> Result<CacheView, ClientError> {
-        self.read_from(endpoint, Call::local("/v1/cache").within(VIEW_TIMEOUT)).await
+        self.read_from_node(endpoint, ApiRequest::get_node_local("/v1/cache").with_default_timeout(VIEW_TIMEOUT)).await
     }
 
     /// Returns the cache statistics of the first node that answers.
     #[cfg(feature = "commands")]
-    pub(crate) async fn any_cache(&self) -> Result<CacheView, ClientError> {
-        self.send(Call::local("/v1/cache")).await?.json(false)
+    pub(crate) async fn cache_stats_from_any_node(&self) -> Result<CacheView, ClientError> {
+        self.send(ApiRequest::get_node_local("/v1/cache")).await?.parse_json(false)
     }
 
     /// Returns the largest or most used keys of the shards that the node at `endpoint` leads.
-    pub async fn top_keys(
-        &self,
-        endpoint: &str,
-        rank: Rank,
-        count: usize,
-    ) -> Result<TopKeys, ClientError> {
+    pub async fn top_keys(&self, endpoint: &str, rank: Rank, count: usize) -> Result<TopKeys, ClientError> {
         let target = format!("/v1/cache/keys?by={}&limit={count}", rank.name());
-        self.read_from(endpoint, Call::local(target).within(TOP_KEYS_TIMEOUT)).await
+        self.read_from_node(endpoint, ApiRequest::get_node_local(target).with_default_timeout(TOP_KEYS_TIMEOUT)).await
     }
 
     /// Transfers leadership of `shard` to node `to`. Any node forwards the request to the leader.
-    pub async fn transfer_leader(
-        &self,
-        shard: u32,
-        to: u32,
-    ) -> Result<TransferAnswer, ClientError> {
+    pub async fn transfer_leader(&self, shard: u32, to: u32) -> Result<TransferAnswer, ClientError> {
         let target = format!("/v1/shards/{shard}/transfer-leader");
-        let call = Call::post_json(target, &TransferRequest { to });
-        self.send(call).await?.json(true)
+        let call = ApiRequest::post_json(target, &TransferRequest { to });
+        self.send(call).await?.parse_json(true)
     }
 
     /// Makes a replica of `shard` snapshot its state.
     pub async fn snapshot(&self, shard: u32) -> Result<SnapshotAnswer, ClientError> {
-        let call = Call::new(Method::POST, format!("/v1/shards/{shard}/snapshot"))
-            .within(SNAPSHOT_TIMEOUT);
-        self.send(call).await?.json(true)
+        let call = ApiRequest::new(Method::POST, format!("/v1/shards/{shard}/snapshot"))
+            .with_default_timeout(SNAPSHOT_TIMEOUT);
+        self.send(call).await?.parse_json(true)
     }
 
     /// Returns the view of the node at `endpoint`, which need not be one of the client's endpoints.
     pub async fn view(&self, endpoint: &str) -> Result<ClusterView, ClientError> {
-        self.read_from(endpoint, Call::local("/v1/cluster").within(VIEW_TIMEOUT)).await
+        self.read_from_node(endpoint, ApiRequest::get_node_local("/v1/cluster").with_default_timeout(VIEW_TIMEOUT))
+            .await
     }
 
     /// Returns what a node knows of all nodes: the first that answers.
     pub async fn nodes(&self) -> Result<NodesView, ClientError> {
-        self.send(Call::local("/v1/cluster/nodes").within(VIEW_TIMEOUT)).await?.json(false)
+        self.send(ApiRequest::get_node_local("/v1/cluster/nodes").with_default_timeout(VIEW_TIMEOUT))
+            .await?
+            .parse_json(false)
     }
 
     /// Returns what the node at `endpoint` knows of all shards. Nodes of older versions do not say.
     pub async fn shards(&self, endpoint: &str) -> Result<ShardsView, ClientError> {
-        self.read_from(endpoint, Call::local("/v1/cluster/shards").within(VIEW_TIMEOUT)).await
+        self.read_from_node(
+            endpoint,
+            ApiRequest::get_node_local("/v1/cluster/shards").with_default_timeout(VIEW_TIMEOUT),
+        )
+        .await
     }
 
     /// Returns the cluster that the endpoints belong to, in hexadecimal, if they belong to one.
     pub async fn cluster_id(&self) -> Result<Option<String>, ClientError> {
-        Ok(self.any_view().await?.cluster)
+        Ok(self.cluster_view_from_any_node().await?.cluster)
     }
 
     /// Returns what an operator should fix, as the first node that answers knows it.
     pub async fn warnings(&self) -> Result<Vec<Warning>, ClientError> {
-        Ok(self.any_view().await?.warnings)
+        Ok(self.cluster_view_from_any_node().await?.warnings)
     }
 
-    async fn any_view(&self) -> Result<ClusterView, ClientError> {
-        self.send(Call::local("/v1/cluster")).await?.json(false)
+    async fn cluster_view_from_any_node(&self) -> Result<ClusterView, ClientError> {
+        self.send(ApiRequest::get_node_local("/v1/cluster")).await?.parse_json(false)
     }
 
     /// Returns the hash of the state of the replica that the node at `endpoint` keeps.
     pub async fn shard_hash(&self, endpoint: &str, shard: u32) -> Result<ShardHash, ClientError> {
         let target = format!("/v1/shards/{shard}/hash");
-        self.read_from(endpoint, Call::local(target).within(VIEW_TIMEOUT)).await
+        self.read_from_node(endpoint, ApiRequest::get_node_local(target).with_default_timeout(VIEW_TIMEOUT)).await
     }
 
     /// Returns the version of a node.
     pub async fn version(&self) -> Result<Version, ClientError> {
-        self.send(Call::local("/v1/version")).await?.json(false)
+        self.send(ApiRequest::get_node_local("/v1/version")).await?.parse_json(false)
     }
 }

@@ -1,7 +1,7 @@
 //! Redis-style commands.
 
 use super::kv::Facts;
-use super::{Call, Client, ClientError};
+use super::{ApiRequest, Client, ClientError};
 use crate::api::command::{CommandAnswer, CommandRequest, PATH, Word};
 
 /// The result of a command.
@@ -17,13 +17,13 @@ impl Client {
     /// Executes a command, such as `[b"EXPIRE", b"session/7", b"1800"]`.
     pub async fn command(&self, words: &[&[u8]]) -> Result<Commanded, ClientError> {
         let request = CommandRequest(words.iter().map(|word| Word::of(word)).collect());
-        let call = Call::post_json(PATH.to_owned(), &request);
+        let call = ApiRequest::post_json(PATH.to_owned(), &request);
         // The first argument is nearly always a key; if not, any node can serve the command.
-        let answer = match words.get(1) {
+        let response = match words.get(1) {
             Some(key) => self.send_routed(key, call).await?,
             None => self.send(call).await?,
         };
-        let CommandAnswer { result } = answer.json(true)?;
-        Ok(Commanded { result, facts: Facts::of(&answer.headers) })
+        let CommandAnswer { result } = response.parse_json(true)?;
+        Ok(Commanded { result, facts: Facts::from_headers(&response.headers) })
     }
 }

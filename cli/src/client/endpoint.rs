@@ -3,13 +3,13 @@
 use super::error::ClientError;
 
 /// Returns the endpoints in texts that may each name several, with commas or spaces between them.
-pub(super) fn endpoints(texts: &[String], usual_scheme: &str) -> Result<Vec<String>, ClientError> {
+pub(super) fn parse_endpoint_list(texts: &[String], usual_scheme: &str) -> Result<Vec<String>, ClientError> {
     let mut endpoints = Vec::new();
     for text in texts {
         let names = text.split([',', ' ', '\t', '\r', '\n']).filter(|name| !name.is_empty());
         let before = endpoints.len();
         for name in names {
-            endpoints.push(endpoint(name, usual_scheme)?);
+            endpoints.push(parse_endpoint(name, usual_scheme)?);
         }
         if endpoints.len() == before {
             let (text, why) = (text.clone(), "it names none".to_owned());
@@ -19,14 +19,13 @@ pub(super) fn endpoints(texts: &[String], usual_scheme: &str) -> Result<Vec<Stri
     Ok(endpoints)
 }
 
-pub(super) fn is_encrypted(endpoints: &[String]) -> bool {
+pub(super) fn uses_tls(endpoints: &[String]) -> bool {
     endpoints.iter().any(|endpoint| endpoint.starts_with("https://"))
 }
 
 /// Returns `text` as `http://host:port` or `https://host:port`.
-pub(super) fn endpoint(text: &str, usual_scheme: &str) -> Result<String, ClientError> {
-    let refuse =
-        |why: &str| ClientError::BadEndpoint { text: text.to_owned(), why: why.to_owned() };
+pub(super) fn parse_endpoint(text: &str, usual_scheme: &str) -> Result<String, ClientError> {
+    let refuse = |why: &str| ClientError::BadEndpoint { text: text.to_owned(), why: why.to_owned() };
     let (named, authority) = text.split_once("://").unwrap_or(("", text));
     let scheme = if named.is_empty() { usual_scheme } else { named }.to_ascii_lowercase();
     if !["http", "https"].contains(&scheme.as_str()) {

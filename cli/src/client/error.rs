@@ -22,7 +22,7 @@ pub enum ClientError {
         why: String,
     },
     /// No endpoint took the request: none could be connected to, or none answered. Nothing was done.
-    #[error("no endpoint could be reached ({})", list(tried))]
+    #[error("no endpoint could be reached ({})", format_tried_endpoints(tried))]
     Unreachable {
         /// The endpoints, each with why not.
         tried: Vec<(String, String)>,
@@ -93,7 +93,7 @@ impl fmt::Debug for Error {
 
 impl ClientError {
     /// Sorts out why a request was not answered.
-    pub(super) fn from_send(endpoint: &str, mutates: bool, error: &reqwest::Error) -> Self {
+    pub(super) fn from_send_error(endpoint: &str, mutates: bool, error: &reqwest::Error) -> Self {
         let endpoint = endpoint.to_owned();
         if error.is_connect() || is_certificate_rejected(&root_cause(error)) {
             return Self::Unreachable { tried: vec![(endpoint, root_cause(error))] };
@@ -101,9 +101,7 @@ impl ClientError {
         let why = match root_cause(error) {
             _ if error.is_timeout() => "no response in time".to_owned(),
             // Each node has both ports, and they are easily mixed up.
-            why if why == NO_HTTP => {
-                "the response is not HTTP; is it a node's --peer port?".to_owned()
-            }
+            why if why == NOT_HTTP_MESSAGE => "the response is not HTTP; is it a node's --peer port?".to_owned(),
             why => why,
         };
         Self::NoAnswer { endpoint, why, mutates }
@@ -144,19 +142,15 @@ impl ClientError {
     pub fn advice(&self) -> String {
         match self {
             Self::BadEndpoint { .. } => "--endpoint 127.0.0.1:7301".to_owned(),
-            Self::Unreachable { tried }
-                if tried.iter().any(|(_, why)| is_certificate_rejected(why)) =>
-            {
+            Self::Unreachable { tried } if tried.iter().any(|(_, why)| is_certificate_rejected(why)) => {
                 "--cert FILE, or STEADFAST_CERT: a client certificate that the nodes \
                  trust, with its key"
                     .to_owned()
             }
-            Self::Unreachable { tried }
-                if tried.iter().any(|(_, why)| why.contains("for name")) =>
-            {
+            Self::Unreachable { tried } if tried.iter().any(|(_, why)| why.contains("for name")) => {
                 "--endpoint with a name from the node's certificate".to_owned()
             }
-            Self::Unreachable { tried } if tried.iter().any(|(_, why)| why.contains(UNTRUSTED)) => {
+            Self::Unreachable { tried } if tried.iter().any(|(_, why)| why.contains(UNTRUSTED_CERT_MESSAGE)) => {
                 "--ca FILE, or STEADFAST_CA: the CA that signed the nodes' certificates".to_owned()
             }
             Self::Unreachable { .. } => {
@@ -180,10 +174,10 @@ impl ClientError {
 }
 
 /// The message for a response that is not HTTP.
-const NO_HTTP: &str = "invalid HTTP version parsed";
+const NOT_HTTP_MESSAGE: &str = "invalid HTTP version parsed";
 
 /// The message for an untrusted server certificate.
-const UNTRUSTED: &str = "invalid peer certificate";
+const UNTRUSTED_CERT_MESSAGE: &str = "invalid peer certificate";
 
 /// Whether a node rejected or required a client certificate. That happens in the handshake, so any
 /// request already sent was not read.
@@ -200,7 +194,7 @@ pub(super) fn root_cause(error: &dyn std::error::Error) -> String {
     deepest.to_string()
 }
 
-fn list(tried: &[(String, String)]) -> String {
+fn format_tried_endpoints(tried: &[(String, String)]) -> String {
     let each: Vec<_> = tried.iter().map(|(endpoint, why)| format!("{endpoint}: {why}")).collect();
     each.join(", ")
 }

@@ -20,27 +20,27 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout};
 
 use super::health::READY_PATH;
-use super::{Answer, Call, Client, ClientError};
+use super::{ApiRequest, ApiResponse, Client, ClientError};
 use crate::api::problem::{Outcome, code};
 
 impl Client {
     /// Sends `call` to a responsive node. Any node accepts any call and forwards it if needed.
-    pub(super) async fn send(&self, call: Call) -> Result<Answer, ClientError> {
-        self.send_via(None, &call, self.deadline(&call)).await
+    pub(super) async fn send(&self, call: ApiRequest) -> Result<ApiResponse, ClientError> {
+        self.send_preferring(None, &call, self.deadline(&call)).await
     }
 
     /// Sends `call` to this node, or to another if that does not answer.
-    pub(super) async fn send_via(
+    pub(super) async fn send_preferring(
         &self,
         best: Option<String>,
-        call: &Call,
+        call: &ApiRequest,
         deadline: Instant,
-    ) -> Result<Answer, ClientError> {
+    ) -> Result<ApiResponse, ClientError> {
         let send = |endpoint: String| async move { self.send_to(&endpoint, call, deadline).await };
-        if call.mutates || !call.waits.is_zero() {
+        if call.mutates || !call.long_poll_wait.is_zero() {
             self.with_failover(best, deadline, send).await
         } else {
-            self.hedged(&self.in_order(best), send).await
+            self.send_hedged(&self.endpoints_by_preference(best), send).await
         }
     }
 
@@ -51,14 +51,14 @@ impl Client {
         deadline: Instant,
         take: impl Fn(String) -> F,
     ) -> Result<T, ClientError> {
-        let mut endpoints = self.in_order(best);
+        let mut endpoints = self.endpoints_by_preference(best);
         let no_choice = endpoints.len() < 2;
         let mut failed = Vec::new();
         while let Some(first) = endpoints.first().cloned() {
-            let endpoint = if no_choice || self.seen.is_trusted(&first) {
+            let endpoint = if no_choice || self.health.can_skip_probe(&first) {
                 first
             } else {
-                match self.responsive_node(&endpoints, deadline).await {
+                match self.find_responsive_node(&endpoints, deadline).await {
                     Ok(endpoint) => endpoint,
                     Err(error) => {
                         failed.push(error);
@@ -68,11 +68,11 @@ impl Client {
             };
             endpoints.retain(|other| *other != endpoint);
             let mut taking = pin!(take(endpoint.clone()));
-            let taken = match timeout(self.seen.hedge_delay(), &mut taking).await {
+            let taken = match timeout(self.health.hedge_delay(), &mut taking).await {
                 Ok(taken) => taken,
                 Err(_silent) => {
                     // It may be slow or gone, so the next write probes it first.
-                    self.seen.forget(&endpoint);
+                    self.health.forget_last_response(&endpoint);
                     taking.await
                 }
             };
@@ -86,12 +86,12 @@ impl Client {
 
     /// A hedged request: asks the next node when one fails or exceeds the hedging delay. The first
     /// response wins.
-    pub(super) async fn hedged<T, F: Future<Output = Result<T, ClientError>>>(
+    pub(super) async fn send_hedged<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
         endpoints: &[String],
         ask: impl Fn(String) -> F,
     ) -> Result<T, ClientError> {
-        let hedge_delay = self.seen.hedge_delay();
+        let hedge_delay = self.health.hedge_delay();
         let (mut asked, mut failed) = (FuturesUnordered::new(), Vec::new());
         let mut endpoints = endpoints.iter();
         let (mut last, mut is_busy) = (None, false);
@@ -107,10 +107,10 @@ impl Client {
                 Ok(Some(answered)) => return answered,
                 Ok(None) => return Err(combine_errors(failed)),
                 Err(_silent) => match last {
-                    Some(endpoint) if self.seen.has_answered_since(endpoint, begun) => {
+                    Some(endpoint) if self.health.has_responded_since(endpoint, begun) => {
                         is_busy = true;
                     }
-                    Some(endpoint) => self.seen.silent(endpoint),
+                    Some(endpoint) => self.health.mark_unresponsive(endpoint),
                     // An explicit error is more useful than a timeout.
                     None if failed.iter().any(is_node_error) => {
                         return Err(combine_errors(failed));
@@ -122,19 +122,15 @@ impl Client {
     }
 
     /// Returns a node that answers: one that is ready, if there is any.
-    async fn responsive_node(
-        &self,
-        endpoints: &[String],
-        deadline: Instant,
-    ) -> Result<String, ClientError> {
-        let question = &Call::local(READY_PATH);
+    async fn find_responsive_node(&self, endpoints: &[String], deadline: Instant) -> Result<String, ClientError> {
+        let question = &ApiRequest::get_node_local(READY_PATH);
         let ask = |endpoint: String| async move {
             match self.send_to(&endpoint, question, deadline).await {
                 Err(error) if may_fail_over(&error) => Err(error),
                 Ok(_) | Err(_) => Ok(endpoint),
             }
         };
-        match self.hedged(endpoints, ask).await {
+        match self.send_hedged(endpoints, ask).await {
             Err(ClientError::Problem { endpoint, .. }) => Ok(endpoint),
             answered => answered,
         }
@@ -142,15 +138,15 @@ impl Client {
 
     /// Returns the nodes in the order in which to ask them: the best one, the endpoints, and those that
     /// the routing table names besides.
-    pub(super) fn in_order(&self, best: Option<String>) -> Vec<String> {
+    pub(super) fn endpoints_by_preference(&self, best: Option<String>) -> Vec<String> {
         let mut endpoints: Vec<String> = best.into_iter().collect();
-        let known = self.router.iter().flat_map(|router| router.nodes());
+        let known = self.router.iter().flat_map(|router| router.node_endpoints());
         for endpoint in self.endpoints.iter().cloned().chain(known) {
             if !endpoints.contains(&endpoint) {
                 endpoints.push(endpoint);
             }
         }
-        self.seen.sort(&mut endpoints);
+        self.health.sort_unresponsive_last(&mut endpoints);
         endpoints
     }
 }
@@ -163,8 +159,7 @@ fn may_fail_over(error: &ClientError) -> bool {
         ClientError::NoAnswer { mutates, .. } => !mutates,
         ClientError::Problem { problem, .. } => {
             problem.outcome == Outcome::NotApplied
-                && (code::ELSEWHERE.contains(&problem.code.as_str())
-                    || problem.code == code::NOT_READY)
+                && (code::ELSEWHERE.contains(&problem.code.as_str()) || problem.code == code::NOT_READY)
         }
         ClientError::BadEndpoint { .. } | ClientError::Strange { .. } => false,
     }
@@ -182,8 +177,7 @@ fn combine_errors(mut failed: Vec<ClientError>) -> ClientError {
     }
     let seen = |error| match error {
         ClientError::Unreachable { tried } => tried,
-        ClientError::NoAnswer { endpoint, why, .. }
-        | ClientError::Strange { endpoint, why, .. } => {
+        ClientError::NoAnswer { endpoint, why, .. } | ClientError::Strange { endpoint, why, .. } => {
             vec![(endpoint, why)]
         }
         ClientError::BadEndpoint { text, why } => vec![(text, why)],

@@ -17,20 +17,20 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use super::{Answer, Call, Client, ClientError};
+use super::{ApiRequest, ApiResponse, Client, ClientError};
 use crate::api::many::{ITEMS_MAX, Item, ItemOutcome, ItemProblem, ManyAnswer};
 use crate::api::problem::{Outcome, Retry, code};
 
-const TABLE_AGE_MAX: Duration = Duration::from_secs(5);
+const ROUTING_TABLE_AGE_MAX: Duration = Duration::from_secs(5);
 /// Longest body of a request with several items: half of what servers take.
 const BODY_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone, Debug)]
-pub(super) struct BatchItem {
+pub(super) struct EncodedBatchItem {
     /// `None`: its key cannot be read, and a server will say so.
     pub(super) slot: Option<u16>,
     /// Whether it changes nothing.
-    pub(super) reads: bool,
+    pub(super) is_read_only: bool,
     pub(super) json: Vec<u8>,
 }
 
@@ -39,41 +39,41 @@ pub(super) struct BatchItem {
 pub(super) struct BatchTemplate {
     pub(super) target: String,
     /// The name of the list in their bodies.
-    pub(super) list: &'static str,
+    pub(super) list_field: &'static str,
 }
 
 impl BatchTemplate {
-    fn call<'a>(&self, pieces: impl Iterator<Item = &'a BatchItem>) -> Call {
-        let (mut body, mut reads) = (format!("{{\"{}\":[", self.list).into_bytes(), true);
+    fn build_request<'a>(&self, pieces: impl Iterator<Item = &'a EncodedBatchItem>) -> ApiRequest {
+        let (mut body, mut reads) = (format!("{{\"{}\":[", self.list_field).into_bytes(), true);
         for (place, piece) in pieces.enumerate() {
             if 0 < place {
                 body.push(b',');
             }
             body.extend_from_slice(&piece.json);
-            reads &= piece.reads;
+            reads &= piece.is_read_only;
         }
         body.extend_from_slice(b"]}");
-        let call = Call::of_json(self.target.clone(), body);
-        if reads { call.reading() } else { call }
+        let call = ApiRequest::post_json_bytes(self.target.clone(), body);
+        if reads { call.read_only() } else { call }
     }
 }
 
 impl Client {
     /// Sends as many requests as these items need. The answer has an item for each, in order.
-    pub(super) async fn send_many(
+    pub(super) async fn send_in_batches(
         &self,
         frame: &BatchTemplate,
-        pieces: &[BatchItem],
+        pieces: &[EncodedBatchItem],
     ) -> Result<ManyAnswer, ClientError> {
         let (mut results, mut rest) = (Vec::with_capacity(pieces.len()), pieces);
         loop {
-            let (now, later) = rest.split_at(fitting(rest));
-            match self.send_at_once(frame, now).await {
-                Ok(answer) => results.extend(answer.results),
+            let (now, later) = rest.split_at(items_fitting_one_request(rest));
+            match self.fan_out_to_leaders(frame, now).await {
+                Ok(response) => results.extend(response.results),
                 Err(error) if results.is_empty() => return Err(error),
                 Err(error) => {
-                    results.extend(now.iter().map(|piece| unanswered(&error, piece.reads)));
-                    results.extend(later.iter().map(|_| unsent(&error)));
+                    results.extend(now.iter().map(|piece| unanswered_item(&error, piece.is_read_only)));
+                    results.extend(later.iter().map(|_| unsent_item(&error)));
                     break;
                 }
             }
@@ -86,43 +86,43 @@ impl Client {
     }
 
     /// Sends items to their leaders concurrently, if this client routes.
-    async fn send_at_once(
+    async fn fan_out_to_leaders(
         &self,
         frame: &BatchTemplate,
-        pieces: &[BatchItem],
+        pieces: &[EncodedBatchItem],
     ) -> Result<ManyAnswer, ClientError> {
         let Some(router) = self.router.as_deref().filter(|_| !pieces.is_empty()) else {
-            let call = frame.call(pieces.iter());
+            let call = frame.build_request(pieces.iter());
             let mutates = call.mutates;
-            return self.send(call).await?.items(pieces.len(), mutates);
+            return self.send(call).await?.parse_batch_results(pieces.len(), mutates);
         };
-        self.refresh_table(router, Some(TABLE_AGE_MAX)).await;
+        self.refresh_table_if_stale(router, Some(ROUTING_TABLE_AGE_MAX)).await;
         let mut parts: BTreeMap<Option<String>, Vec<usize>> = BTreeMap::new();
         for (place, piece) in pieces.iter().enumerate() {
-            let leader = piece.slot.and_then(|slot| router.leader_of(slot));
+            let leader = piece.slot.and_then(|slot| router.leader_for_slot(slot));
             parts.entry(leader).or_default().push(place);
         }
         let sent = parts.iter().map(|(leader, places)| {
-            let call = frame.call(places.iter().map(|place| &pieces[*place]));
+            let call = frame.build_request(places.iter().map(|place| &pieces[*place]));
             async move {
-                let sent = self.send_via(leader.clone(), &call, self.deadline(&call)).await;
-                if sent.as_ref().ok().map(|answer| &answer.endpoint) != leader.as_ref() {
+                let sent = self.send_preferring(leader.clone(), &call, self.deadline(&call)).await;
+                if sent.as_ref().ok().map(|response| &response.endpoint) != leader.as_ref() {
                     router.invalidate();
                 }
-                sent?.items(places.len(), call.mutates)
+                sent?.parse_batch_results(places.len(), call.mutates)
             }
         });
-        let answers = join_all(sent).await;
-        let parts: Vec<_> = parts.into_values().zip(answers).collect();
-        if parts.iter().all(|(_, answer)| answer.is_err()) {
-            return Err(worst(parts.into_iter().filter_map(|(_, answer)| answer.err())));
+        let responses = join_all(sent).await;
+        let parts: Vec<_> = parts.into_values().zip(responses).collect();
+        if parts.iter().all(|(_, response)| response.is_err()) {
+            return Err(least_certain_error(parts.into_iter().filter_map(|(_, response)| response.err())));
         }
         let mut results = BTreeMap::new();
-        for (places, answer) in parts {
-            match answer {
-                Ok(answer) => results.extend(places.into_iter().zip(answer.results)),
+        for (places, response) in parts {
+            match response {
+                Ok(response) => results.extend(places.into_iter().zip(response.results)),
                 Err(error) => {
-                    let failed = |place: usize| (place, unanswered(&error, pieces[place].reads));
+                    let failed = |place: usize| (place, unanswered_item(&error, pieces[place].is_read_only));
                     results.extend(places.into_iter().map(failed));
                 }
             }
@@ -132,9 +132,9 @@ impl Client {
 }
 
 /// Returns how many of these items one request takes.
-pub(super) fn fitting(pieces: &[BatchItem]) -> usize {
+pub(super) fn items_fitting_one_request(pieces: &[EncodedBatchItem]) -> usize {
     let mut bytes = 0;
-    let fits = |piece: &&BatchItem| {
+    let fits = |piece: &&EncodedBatchItem| {
         bytes += piece.json.len() + 1;
         bytes <= BODY_BYTES_MAX
     };
@@ -142,10 +142,10 @@ pub(super) fn fitting(pieces: &[BatchItem]) -> usize {
     count.max(1).min(pieces.len())
 }
 
-impl Answer {
+impl ApiResponse {
     /// Reads the result of so many items.
-    fn items(self, count: usize, mutates: bool) -> Result<ManyAnswer, ClientError> {
-        let many: ManyAnswer = self.json(mutates)?;
+    fn parse_batch_results(self, count: usize, mutates: bool) -> Result<ManyAnswer, ClientError> {
+        let many: ManyAnswer = self.parse_json(mutates)?;
         if many.results.len() == count {
             return Ok(many);
         }
@@ -155,32 +155,30 @@ impl Answer {
 }
 
 /// Returns the error with the least certain outcome.
-fn worst(errors: impl Iterator<Item = ClientError>) -> ClientError {
+fn least_certain_error(errors: impl Iterator<Item = ClientError>) -> ClientError {
     let known = |error: &ClientError| error.outcome() == Outcome::NotApplied;
     errors.min_by_key(known).expect("a request has a part")
 }
 
 /// The result of an item that was not sent because an earlier request failed.
-fn unsent(error: &ClientError) -> Item {
+fn unsent_item(error: &ClientError) -> Item {
     let detail = format!("it was not sent, because an earlier request failed: {error}");
-    failed(503, ItemOutcome::NotApplied, code::NO_ANSWER, detail, Retry::Safe)
+    failed_item(503, ItemOutcome::NotApplied, code::NO_ANSWER, detail, Retry::Safe)
 }
 
 /// The result of an item whose part got no response.
-fn unanswered(error: &ClientError, reads: bool) -> Item {
+fn unanswered_item(error: &ClientError, reads: bool) -> Item {
     let in_doubt = !reads && error.outcome() == Outcome::Unknown;
     let (status, code, retry) = match (error, in_doubt) {
-        (ClientError::Problem { problem, .. }, _) => {
-            (problem.status, &*problem.code, problem.retry)
-        }
+        (ClientError::Problem { problem, .. }, _) => (problem.status, &*problem.code, problem.retry),
         (_, true) => (504, code::OUTCOME_UNKNOWN, Retry::Never),
         (_, false) => (503, code::NO_ANSWER, Retry::Safe),
     };
     let outcome = if in_doubt { ItemOutcome::Unknown } else { ItemOutcome::NotApplied };
-    failed(status, outcome, code, error.to_string(), retry)
+    failed_item(status, outcome, code, error.to_string(), retry)
 }
 
-fn failed(status: u16, outcome: ItemOutcome, code: &str, detail: String, retry: Retry) -> Item {
+fn failed_item(status: u16, outcome: ItemOutcome, code: &str, detail: String, retry: Retry) -> Item {
     let code = code.to_owned();
     let problem = Some(ItemProblem { code, detail, retry, current: None, expires_in_ms: None });
     Item { status, outcome, applied: None, shard: None, result: None, problem }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::kv::{Condition, Facts};
-use super::{Call, Client, ClientError};
+use super::{ApiRequest, Client, ClientError};
 use crate::api::incr::{IncrAnswer, IncrRequest, PATH};
 use crate::api::key;
 use crate::api::number::Exact;
@@ -50,12 +50,7 @@ impl Counted {
 
 impl Client {
     /// Adds to the number under `key`.
-    pub async fn incr(
-        &self,
-        key: &[u8],
-        step: &Incr,
-        condition: &Condition,
-    ) -> Result<Counted, ClientError> {
+    pub async fn incr(&self, key: &[u8], step: &Incr, condition: &Condition) -> Result<Counted, ClientError> {
         let request = IncrRequest {
             by: Exact(step.by),
             initial: Exact(step.initial),
@@ -64,7 +59,7 @@ impl Client {
             ttl: Ttl(step.ttl).text(),
             renew_ttl: step.renew_ttl,
         };
-        self.count(key, &request, condition).await
+        self.send_increment(key, &request, condition).await
     }
 
     /// The name of [`Self::incr`] in version 0.1, with a time to live that is text.
@@ -75,18 +70,18 @@ impl Client {
         request: &IncrRequest,
         condition: &Condition,
     ) -> Result<Counted, ClientError> {
-        self.count(key, request, condition).await
+        self.send_increment(key, request, condition).await
     }
 
-    async fn count(
+    async fn send_increment(
         &self,
         key: &[u8],
         request: &IncrRequest,
         condition: &Condition,
     ) -> Result<Counted, ClientError> {
-        let call = Call::post_json(key::target_at(PATH, key), request);
-        let headers = [call.headers.clone(), condition.headers()].concat();
-        let answer = self.send_routed(key, Call { headers, ..call }).await?;
-        Ok(Counted { answer: answer.json(true)?, facts: Facts::of(&answer.headers) })
+        let call = ApiRequest::post_json(key::target_at(PATH, key), request);
+        let headers = [call.headers.clone(), condition.to_headers()].concat();
+        let answer = self.send_routed(key, ApiRequest { headers, ..call }).await?;
+        Ok(Counted { answer: answer.parse_json(true)?, facts: Facts::from_headers(&answer.headers) })
     }
 }

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use reqwest::header::HeaderMap;
 use reqwest::{Method, StatusCode};
 
-use super::answer::{number, text};
-use super::{Answer, Call, Client, ClientError, push_parameter};
-use crate::api::duration::{format_ms, whole_ms};
+use super::answer::{header_number, header_text};
+use super::{ApiRequest, ApiResponse, Client, ClientError, append_query_parameter};
+use crate::api::duration::{duration_to_ms, format_ms};
 use crate::api::problem::code;
 use crate::api::ttl::Ttl;
 use crate::api::{header, key};
@@ -132,33 +132,28 @@ impl Client {
     /// Reads `key`.
     pub async fn get(&self, key: &[u8], consistency: Consistency) -> Result<Read, ClientError> {
         let mut target = key::target(key);
-        consistency.push_parameters(&mut target);
-        let call = Call::new(Method::GET, target);
+        consistency.append_query_parameters(&mut target);
+        let call = ApiRequest::new(Method::GET, target);
         // Any replica gives a stale answer.
         let sent = match consistency {
             Consistency::Stale { .. } => self.send(call).await,
             Consistency::Linearizable | Consistency::Lease => self.send_routed(key, call).await,
         };
-        as_read(sent)
+        parse_read_response(sent)
     }
 
     /// Waits up to `wait` until `key` has another version, then reads it. `None`: it did not change.
-    pub async fn get_changed(
-        &self,
-        key: &[u8],
-        etag: &str,
-        wait: Duration,
-    ) -> Result<Option<Read>, ClientError> {
-        let sent = self.send(waiting(key, wait).with("if-none-match", etag)).await;
-        if sent.as_ref().is_ok_and(|answer| answer.status == StatusCode::NOT_MODIFIED) {
+    pub async fn get_changed(&self, key: &[u8], etag: &str, wait: Duration) -> Result<Option<Read>, ClientError> {
+        let sent = self.send(long_poll_request(key, wait).with_header("if-none-match", etag)).await;
+        if sent.as_ref().is_ok_and(|response| response.status == StatusCode::NOT_MODIFIED) {
             return Ok(None);
         }
-        as_read(sent).map(Some)
+        parse_read_response(sent).map(Some)
     }
 
     /// Waits up to `wait` until `key` exists, then reads it.
     pub async fn get_appeared(&self, key: &[u8], wait: Duration) -> Result<Read, ClientError> {
-        as_read(self.send(waiting(key, wait)).await)
+        parse_read_response(self.send(long_poll_request(key, wait)).await)
     }
 
     /// Stores `value` under `key`. It lives for `ttl`, a [`Duration`], or forever: `None`.
@@ -171,29 +166,27 @@ impl Client {
     ) -> Result<Stored, ClientError> {
         let mut target = key::target(key);
         if let Some(ttl) = ttl.into().text() {
-            push_parameter(&mut target, "ttl", &ttl);
+            append_query_parameter(&mut target, "ttl", &ttl);
         }
-        let call =
-            Call { headers: condition.headers(), body: value, ..Call::new(Method::PUT, target) };
-        let answer = self.send_routed(key, call).await?;
+        let call = ApiRequest { headers: condition.to_headers(), body: value, ..ApiRequest::new(Method::PUT, target) };
+        let response = self.send_routed(key, call).await?;
         Ok(Stored {
-            created: answer.status == StatusCode::CREATED,
-            etag: text(&answer.headers, "etag").unwrap_or_default(),
-            revision: answer.revision(true)?,
-            expires_in_ms: answer.expires_in_ms(),
-            facts: Facts::of(&answer.headers),
+            created: response.status == StatusCode::CREATED,
+            etag: header_text(&response.headers, "etag").unwrap_or_default(),
+            revision: response.revision(true)?,
+            expires_in_ms: response.expires_in_ms(),
+            facts: Facts::from_headers(&response.headers),
         })
     }
 
     /// Removes `key`.
     pub async fn delete(&self, key: &[u8], condition: &Condition) -> Result<Deleted, ClientError> {
-        let call =
-            Call { headers: condition.headers(), ..Call::new(Method::DELETE, key::target(key)) };
-        let answer = self.send_routed(key, call).await?;
+        let call = ApiRequest { headers: condition.to_headers(), ..ApiRequest::new(Method::DELETE, key::target(key)) };
+        let response = self.send_routed(key, call).await?;
         Ok(Deleted {
-            existed: text(&answer.headers, header::EXISTED).as_deref() == Some("true"),
-            revision: answer.revision(true)?,
-            facts: Facts::of(&answer.headers),
+            existed: header_text(&response.headers, header::EXISTED).as_deref() == Some("true"),
+            revision: response.revision(true)?,
+            facts: Facts::from_headers(&response.headers),
         })
     }
 }
@@ -213,26 +206,24 @@ impl Stored {
 }
 
 /// Returns a long-poll read, which any node accepts.
-fn waiting(key: &[u8], wait: Duration) -> Call {
+fn long_poll_request(key: &[u8], wait: Duration) -> ApiRequest {
     let mut target = key::target(key);
-    push_parameter(&mut target, "wait", &format_ms(whole_ms(wait)));
-    Call { waits: wait, ..Call::new(Method::GET, target) }
+    append_query_parameter(&mut target, "wait", &format_ms(duration_to_ms(wait)));
+    ApiRequest { long_poll_wait: wait, ..ApiRequest::new(Method::GET, target) }
 }
 
 /// Parses the response to a read, including "not found".
-pub(super) fn as_read(sent: Result<Answer, ClientError>) -> Result<Read, ClientError> {
+pub(super) fn parse_read_response(sent: Result<ApiResponse, ClientError>) -> Result<Read, ClientError> {
     match sent {
-        Ok(answer) => {
-            let value = answer.body.clone();
-            let etag = text(&answer.headers, "etag").unwrap_or_default();
-            let (revision, expires_in_ms) = (answer.revision(false)?, answer.expires_in_ms());
+        Ok(response) => {
+            let value = response.body.clone();
+            let etag = header_text(&response.headers, "etag").unwrap_or_default();
+            let (revision, expires_in_ms) = (response.revision(false)?, response.expires_in_ms());
             let found = Some(Found { value, etag, revision, expires_in_ms });
-            Ok(Read { found, facts: Facts::of(&answer.headers) })
+            Ok(Read { found, facts: Facts::from_headers(&response.headers) })
         }
-        Err(ClientError::Problem { problem, headers, .. })
-            if problem.code == code::KEY_NOT_FOUND =>
-        {
-            Ok(Read { found: None, facts: Facts::of(&headers) })
+        Err(ClientError::Problem { problem, headers, .. }) if problem.code == code::KEY_NOT_FOUND => {
+            Ok(Read { found: None, facts: Facts::from_headers(&headers) })
         }
         Err(error) => Err(error),
     }
@@ -242,36 +233,35 @@ impl ClientError {
     /// Returns the key's current state, if the error is a failed condition.
     pub fn current(&self) -> Option<Current> {
         let Self::Problem { problem, headers, .. } = self else { return None };
-        let revision = number(headers, header::REVISION);
-        (problem.code == code::PRECONDITION_FAILED)
-            .then(|| Current { revision, facts: Facts::of(headers) })
+        let revision = header_number(headers, header::REVISION);
+        (problem.code == code::PRECONDITION_FAILED).then(|| Current { revision, facts: Facts::from_headers(headers) })
     }
 }
 
 impl Consistency {
     /// Returns a stale consistency level with this staleness bound.
     pub fn max_staleness(age: Duration) -> Self {
-        Self::Stale { max_staleness_ms: Some(whole_ms(age)), min_revision: None }
+        Self::Stale { max_staleness_ms: Some(duration_to_ms(age)), min_revision: None }
     }
 
-    pub(super) fn push_parameters(self, target: &mut String) {
+    pub(super) fn append_query_parameters(self, target: &mut String) {
         let name = match self {
             Self::Linearizable => "linearizable",
             Self::Lease => "lease",
             Self::Stale { .. } => "stale",
         };
-        push_parameter(target, "consistency", name);
+        append_query_parameter(target, "consistency", name);
         if let Self::Stale { max_staleness_ms: Some(ms), .. } = self {
-            push_parameter(target, "max_staleness", &format_ms(ms));
+            append_query_parameter(target, "max_staleness", &format_ms(ms));
         }
         if let Self::Stale { min_revision: Some(revision), .. } = self {
-            push_parameter(target, "min_revision", &revision.to_string());
+            append_query_parameter(target, "min_revision", &revision.to_string());
         }
     }
 }
 
 impl Condition {
-    pub(super) fn headers(&self) -> Vec<(&'static str, String)> {
+    pub(super) fn to_headers(&self) -> Vec<(&'static str, String)> {
         match self {
             Self::Always => vec![],
             Self::Absent => vec![("if-none-match", "*".to_owned())],
@@ -280,10 +270,10 @@ impl Condition {
     }
 }
 
-impl Answer {
+impl ApiResponse {
     /// Returns the revision, which every success from a steadfast node has.
     fn revision(&self, mutates: bool) -> Result<u64, ClientError> {
-        number(&self.headers, header::REVISION).ok_or_else(|| ClientError::Strange {
+        header_number(&self.headers, header::REVISION).ok_or_else(|| ClientError::Strange {
             endpoint: self.endpoint.clone(),
             why: format!("responded without {}", header::REVISION),
             mutates,
@@ -291,22 +281,22 @@ impl Answer {
     }
 
     fn expires_in_ms(&self) -> Option<u64> {
-        number(&self.headers, header::EXPIRES_IN)
+        header_number(&self.headers, header::EXPIRES_IN)
     }
 }
 
 impl Facts {
-    pub(super) fn of(headers: &HeaderMap) -> Self {
+    pub(super) fn from_headers(headers: &HeaderMap) -> Self {
         Self {
-            shard: number(headers, header::SHARD).unwrap_or_default(),
-            node: number(headers, header::NODE).unwrap_or_default(),
-            leader: number(headers, header::LEADER),
-            term: text(headers, header::TERM).unwrap_or_default(),
-            applied: number(headers, header::APPLIED).unwrap_or_default(),
-            log_time_ms: number(headers, header::LOG_TIME).unwrap_or_default(),
-            consistency: text(headers, header::CONSISTENCY).unwrap_or_default(),
-            staleness_ms: number(headers, header::STALENESS_MS),
-            map_epoch: number(headers, header::MAP_EPOCH).unwrap_or_default(),
+            shard: header_number(headers, header::SHARD).unwrap_or_default(),
+            node: header_number(headers, header::NODE).unwrap_or_default(),
+            leader: header_number(headers, header::LEADER),
+            term: header_text(headers, header::TERM).unwrap_or_default(),
+            applied: header_number(headers, header::APPLIED).unwrap_or_default(),
+            log_time_ms: header_number(headers, header::LOG_TIME).unwrap_or_default(),
+            consistency: header_text(headers, header::CONSISTENCY).unwrap_or_default(),
+            staleness_ms: header_number(headers, header::STALENESS_MS),
+            map_epoch: header_number(headers, header::MAP_EPOCH).unwrap_or_default(),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use reqwest::Method;
 
-use super::{Call, Client, ClientError, push_parameter};
+use super::{ApiRequest, Client, ClientError, append_query_parameter};
 use crate::api::key::{PATH, to_key64};
 use crate::api::list::ListAnswer;
 
@@ -20,20 +20,16 @@ pub struct Listing {
 impl Client {
     /// Returns the first page of a listing, or the one after this cursor. Any node merges it from
     /// all leaders.
-    pub async fn list(
-        &self,
-        listing: &Listing,
-        cursor: Option<&str>,
-    ) -> Result<ListAnswer, ClientError> {
+    pub async fn list(&self, listing: &Listing, cursor: Option<&str>) -> Result<ListAnswer, ClientError> {
         let mut target = PATH.to_owned();
-        push_parameter(&mut target, "prefix64", &to_key64(&listing.prefix));
-        push_parameter(&mut target, "values", if listing.values { "true" } else { "false" });
+        append_query_parameter(&mut target, "prefix64", &to_key64(&listing.prefix));
+        append_query_parameter(&mut target, "values", if listing.values { "true" } else { "false" });
         if let Some(limit) = listing.limit {
-            push_parameter(&mut target, "limit", &limit.to_string());
+            append_query_parameter(&mut target, "limit", &limit.to_string());
         }
         if let Some(cursor) = cursor {
-            push_parameter(&mut target, "cursor", cursor);
+            append_query_parameter(&mut target, "cursor", cursor);
         }
-        self.send(Call::new(Method::GET, target)).await?.json(false)
+        self.send(ApiRequest::new(Method::GET, target)).await?.parse_json(false)
     }
 }

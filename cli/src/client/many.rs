@@ -1,8 +1,8 @@
 //! Calls about many keys at once.
 
-use super::fan_out::{BatchItem, BatchTemplate};
+use super::fan_out::{BatchTemplate, EncodedBatchItem};
 use super::kv::Consistency;
-use super::{Call, Client, ClientError};
+use super::{ApiRequest, Client, ClientError};
 use crate::api::key::to_key64;
 use crate::api::many::{BATCH_PATH, Item, MGET_PATH, ManyAnswer};
 use crate::api::ops::{Op, text_or_base64};
@@ -16,59 +16,55 @@ impl Client {
     pub async fn delete_prefix(&self, prefix: &[u8]) -> Result<DeletePrefixAnswer, ClientError> {
         let (prefix, prefix64) = text_or_base64(prefix);
         let request = DeletePrefixRequest { prefix, prefix64 };
-        self.send(Call::post_json(prefix::PATH.to_owned(), &request)).await?.json(true)
+        self.send(ApiRequest::post_json(prefix::PATH.to_owned(), &request)).await?.parse_json(true)
     }
 
     /// Reads any number of keys and returns one item per key, in order. A routed client asks the
     /// leaders concurrently; if one does not respond, its items report that.
-    pub async fn mget(
-        &self,
-        keys: &[Vec<u8>],
-        consistency: Consistency,
-    ) -> Result<ManyAnswer, ClientError> {
+    pub async fn mget(&self, keys: &[Vec<u8>], consistency: Consistency) -> Result<ManyAnswer, ClientError> {
         let mut target = MGET_PATH.to_owned();
-        consistency.push_parameters(&mut target);
-        let frame = BatchTemplate { target, list: "keys64" };
-        let piece = |key: &Vec<u8>| BatchItem {
+        consistency.append_query_parameters(&mut target);
+        let frame = BatchTemplate { target, list_field: "keys64" };
+        let piece = |key: &Vec<u8>| EncodedBatchItem {
             slot: Some(slot::of(key)),
-            reads: true,
+            is_read_only: true,
             json: format!("\"{}\"", to_key64(key)).into_bytes(),
         };
         let pieces: Vec<_> = keys.iter().map(piece).collect();
-        let mut answer = self.send_many(&frame, &pieces).await?;
-        let mut missing = did_not_fit(&answer.results);
+        let mut response = self.send_in_batches(&frame, &pieces).await?;
+        let mut missing = overflowed_read_indexes(&response.results);
         while !missing.is_empty() {
             let again: Vec<_> = missing.iter().map(|place| pieces[*place].clone()).collect();
-            let Ok(more) = self.send_many(&frame, &again).await else { break };
+            let Ok(more) = self.send_in_batches(&frame, &again).await else { break };
             for (place, item) in missing.iter().zip(more.results) {
-                answer.results[*place] = item;
+                response.results[*place] = item;
             }
-            let still = did_not_fit(&answer.results);
+            let still = overflowed_read_indexes(&response.results);
             if still.len() == missing.len() {
                 break;
             }
             missing = still;
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Executes any number of operations, those of one slot in order, and returns one item each, in
     /// order. A routed client sends to the leaders concurrently; if one does not respond, its items
     /// report their outcome. After a failed request no more are sent.
     pub async fn batch(&self, ops: Vec<Op>) -> Result<ManyAnswer, ClientError> {
-        let frame = BatchTemplate { target: BATCH_PATH.to_owned(), list: "ops" };
-        let piece = |op: &Op| BatchItem {
+        let frame = BatchTemplate { target: BATCH_PATH.to_owned(), list_field: "ops" };
+        let piece = |op: &Op| EncodedBatchItem {
             slot: op.key().map(|key| slot::of(&key)),
-            reads: matches!(op, Op::Get(_)),
+            is_read_only: matches!(op, Op::Get(_)),
             json: serde_json::to_vec(op).expect("strings and numbers become JSON"),
         };
         let pieces: Vec<_> = ops.iter().map(piece).collect();
-        self.send_many(&frame, &pieces).await
+        self.send_in_batches(&frame, &pieces).await
     }
 }
 
 /// Returns the indexes of reads that did not fit in their response.
-fn did_not_fit(results: &[Item]) -> Vec<usize> {
+fn overflowed_read_indexes(results: &[Item]) -> Vec<usize> {
     let full = |item: &Item| item.problem.as_ref().is_some_and(|it| it.code == code::RESPONSE_FULL);
     let places = results.iter().enumerate().filter(|(_, item)| full(item));
     places.map(|(place, _)| place).collect()

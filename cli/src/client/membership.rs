@@ -5,7 +5,7 @@ use std::time::Duration;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Method, StatusCode};
 
-use super::{Call, Client, ClientError, push_parameter};
+use super::{ApiRequest, Client, ClientError, append_query_parameter};
 use crate::api::membership::{Already, JoinRequest, OPERATIONS_PATH, Operation, Operations, Plan};
 
 /// Timeout for planning or starting a change, which first contacts any new node. It equals the
@@ -62,9 +62,9 @@ pub enum Change {
 impl Client {
     /// Returns the plan for a change without starting it.
     pub async fn plan(&self, change: &Change) -> Result<Plan, ClientError> {
-        let mut call = change.call();
-        push_parameter(&mut call.target, "dry_run", "true");
-        self.send(Call { mutates: false, ..call }).await?.json(false)
+        let mut call = change.to_request();
+        append_query_parameter(&mut call.target, "dry_run", "true");
+        self.send(ApiRequest { mutates: false, ..call }).await?.parse_json(false)
     }
 
     /// Starts a change, which continues asynchronously.
@@ -77,21 +77,21 @@ impl Client {
         planned: Option<u64>,
         reason: Option<&str>,
     ) -> Result<Begun, ClientError> {
-        let mut call = change.call();
+        let mut call = change.to_request();
         if let Some(version) = planned {
-            push_parameter(&mut call.target, "plan", &version.to_string());
+            append_query_parameter(&mut call.target, "plan", &version.to_string());
         }
         if let Some(reason) = reason {
             let escaped = utf8_percent_encode(reason, NON_ALPHANUMERIC).to_string();
-            push_parameter(&mut call.target, "reason", &escaped);
+            append_query_parameter(&mut call.target, "reason", &escaped);
         }
-        let answer = self.send(call).await?;
-        if answer.status == StatusCode::ACCEPTED {
-            return Ok(Begun::Now(answer.json(true)?));
+        let response = self.send(call).await?;
+        if response.status == StatusCode::ACCEPTED {
+            return Ok(Begun::Now(response.parse_json(true)?));
         }
-        let already = answer.json::<Plan>(true)?.already;
+        let already = response.parse_json::<Plan>(true)?.already;
         already.map(Begun::Already).ok_or_else(|| ClientError::Strange {
-            endpoint: answer.endpoint,
+            endpoint: response.endpoint,
             why: "returned neither an operation nor a reason for starting none".to_owned(),
             mutates: true,
         })
@@ -99,40 +99,41 @@ impl Client {
 
     /// Returns the recent operations, oldest first.
     pub async fn operations(&self) -> Result<Vec<Operation>, ClientError> {
-        let answer = self.send(Call::local(OPERATIONS_PATH).within(VIEW_TIMEOUT)).await?;
-        Ok(answer.json::<Operations>(false)?.operations)
+        let response =
+            self.send(ApiRequest::get_node_local(OPERATIONS_PATH).with_default_timeout(VIEW_TIMEOUT)).await?;
+        Ok(response.parse_json::<Operations>(false)?.operations)
     }
 
     /// Returns the same as the node at `endpoint` knows it, which need not be one of the client's own.
     pub async fn operations_at(&self, endpoint: &str) -> Result<Vec<Operation>, ClientError> {
-        let call = Call::local(OPERATIONS_PATH).within(VIEW_TIMEOUT);
-        Ok(self.read_from::<Operations>(endpoint, call).await?.operations)
+        let call = ApiRequest::get_node_local(OPERATIONS_PATH).with_default_timeout(VIEW_TIMEOUT);
+        Ok(self.read_from_node::<Operations>(endpoint, call).await?.operations)
     }
 
     /// Returns how far an operation has come.
     pub async fn operation(&self, id: u64) -> Result<Operation, ClientError> {
-        let call = Call::local(format!("{OPERATIONS_PATH}/{id}")).within(VIEW_TIMEOUT);
-        self.send(call).await?.json(false)
+        let call = ApiRequest::get_node_local(format!("{OPERATIONS_PATH}/{id}")).with_default_timeout(VIEW_TIMEOUT);
+        self.send(call).await?.parse_json(false)
     }
 }
 
 impl Change {
-    fn call(&self) -> Call {
+    fn to_request(&self) -> ApiRequest {
         let join = |peer: &String, replaces: Option<u32>| {
             let request = JoinRequest { peer: peer.clone(), replaces };
-            Call::post_json("/v1/cluster/nodes".to_owned(), &request)
+            ApiRequest::post_json("/v1/cluster/nodes".to_owned(), &request)
         };
-        let post = |target: String| Call::new(Method::POST, target);
+        let post = |target: String| ApiRequest::new(Method::POST, target);
         let call = match self {
             Self::Add { peer } => join(peer, None),
             Self::Replace { node, peer } => join(peer, Some(*node)),
-            Self::Remove { node } => Call::new(Method::DELETE, format!("/v1/cluster/nodes/{node}")),
+            Self::Remove { node } => ApiRequest::new(Method::DELETE, format!("/v1/cluster/nodes/{node}")),
             Self::Drain { node } => post(format!("/v1/cluster/nodes/{node}/drain")),
             Self::Undrain { node } => post(format!("/v1/cluster/nodes/{node}/undrain")),
             Self::Pause => post("/v1/placement/pause".to_owned()),
             Self::Resume => post("/v1/placement/resume".to_owned()),
         };
-        call.within(CHANGE_TIMEOUT)
+        call.with_default_timeout(CHANGE_TIMEOUT)
     }
 }
 
@@ -145,19 +146,14 @@ mod tests {
         let peer = "d:7401".to_owned();
         for (change, method, target, body) in [
             (Change::Add { peer: peer.clone() }, "POST", "/nodes", r#"{"peer":"d:7401"}"#),
-            (
-                Change::Replace { node: 2, peer },
-                "POST",
-                "/nodes",
-                r#"{"peer":"d:7401","replaces":2}"#,
-            ),
+            (Change::Replace { node: 2, peer }, "POST", "/nodes", r#"{"peer":"d:7401","replaces":2}"#),
             (Change::Remove { node: 2 }, "DELETE", "/nodes/2", ""),
             (Change::Drain { node: 2 }, "POST", "/nodes/2/drain", ""),
             (Change::Undrain { node: 2 }, "POST", "/nodes/2/undrain", ""),
             (Change::Pause, "POST", "/placement/pause", ""),
             (Change::Resume, "POST", "/placement/resume", ""),
         ] {
-            let call = change.call();
+            let call = change.to_request();
             assert_eq!((call.method.as_str(), &call.body[..]), (method, body.as_bytes()));
             assert!(call.target.ends_with(target) && call.mutates, "{}", call.target);
         }

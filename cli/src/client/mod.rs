@@ -2,7 +2,7 @@
 //!
 //! It knows several endpoints and [fails over](failover) between them. It never sends a write
 //! twice: the outcome of an unanswered write is unknown, and a retry might overwrite concurrent
-//! changes (D7). A redirect (307) is safe to follow, because the node that sends it has applied
+//! changes (decision 3). A redirect (307) is safe to follow, because the node that sends it has applied
 //! nothing.
 //!
 //! ```no_run
@@ -61,21 +61,20 @@ pub mod watch;
 #[cfg(test)]
 mod tests;
 
-use answer::{Answer, REDIRECTS_MAX, read_body};
-use call::{Call, push_parameter};
-use endpoint::{endpoint, endpoints, is_encrypted};
+use answer::{ApiResponse, REDIRECTS_MAX, read_limited_body};
+use call::{ApiRequest, append_query_parameter};
+use endpoint::{parse_endpoint, parse_endpoint_list, uses_tls};
 pub use error::{ClientError, Error};
 use tls::Tls;
 
 /// Where the nodes of a cluster on this machine listen.
-pub const ENDPOINTS_DEFAULT: [&str; 3] =
-    ["http://127.0.0.1:7301", "http://127.0.0.1:7302", "http://127.0.0.1:7303"];
+pub const ENDPOINTS_DEFAULT: [&str; 3] = ["http://127.0.0.1:7301", "http://127.0.0.1:7302", "http://127.0.0.1:7303"];
 
 /// How much longer than the server's timeout to wait: its error says more than a client timeout.
-const ANSWER_GRACE: Duration = Duration::from_secs(1);
+const RESPONSE_GRACE: Duration = Duration::from_secs(1);
 /// The connect timeout. It must not exceed the shortest request timeout, because a failed connect
 /// proves that nothing was sent.
-const CONNECT_TIMEOUT: Duration = ANSWER_GRACE;
+const CONNECT_TIMEOUT: Duration = RESPONSE_GRACE;
 /// How long to keep an idle connection: less than the server does, so that no request races its
 /// close.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -91,14 +90,14 @@ pub struct Client {
     encrypted: bool,
     /// The equivalent curl options.
     curl_options: String,
-    seen: Arc<health::NodeHealth>,
+    health: Arc<health::EndpointHealth>,
     timeout: Option<Duration>,
     /// Whether forwarding is disabled.
     direct: bool,
     /// `None`: requests go to the endpoints, which forward them.
-    router: Option<Arc<routing_table::Router>>,
+    router: Option<Arc<routing_table::ClientRouter>>,
     token: Option<token::Token>,
-    curl: Option<Arc<curl::Curl>>,
+    curl: Option<Arc<curl::CurlPrinter>>,
 }
 
 impl Client {
@@ -108,25 +107,18 @@ impl Client {
     /// `timeout` bounds each call; `None` uses the server's default. If an endpoint starts with
     /// `https://`, all use TLS, verified against the system's CAs.
     pub fn new(endpoints: &[String], timeout: Option<Duration>) -> Result<Self, ClientError> {
-        let endpoints = self::endpoints(endpoints, "http")?;
-        let tls = if is_encrypted(&endpoints) {
-            Tls::read(None, None).expect("no file is named")
-        } else {
-            Tls::none()
-        };
-        Ok(Self::of(endpoints, timeout, tls))
+        let endpoints = parse_endpoint_list(endpoints, "http")?;
+        let tls =
+            if uses_tls(&endpoints) { Tls::read(None, None).expect("no file is named") } else { Tls::without_roots() };
+        Ok(Self::from_parts(endpoints, timeout, tls))
     }
 
     /// Returns the client with these TLS settings, except for `http://` endpoints.
-    pub fn encrypted(
-        endpoints: &[String],
-        timeout: Option<Duration>,
-        tls: Tls,
-    ) -> Result<Self, ClientError> {
-        Ok(Self::of(self::endpoints(endpoints, "https")?, timeout, tls))
+    pub fn encrypted(endpoints: &[String], timeout: Option<Duration>, tls: Tls) -> Result<Self, ClientError> {
+        Ok(Self::from_parts(parse_endpoint_list(endpoints, "https")?, timeout, tls))
     }
 
-    fn of(endpoints: Vec<String>, timeout: Option<Duration>, tls: Tls) -> Self {
+    fn from_parts(endpoints: Vec<String>, timeout: Option<Duration>, tls: Tls) -> Self {
         let http = reqwest::Client::builder()
             .tls_backend_preconfigured(tls.config)
             .connect_timeout(CONNECT_TIMEOUT)
@@ -138,21 +130,10 @@ impl Client {
             .no_proxy()
             .build()
             .expect("nothing here depends on the environment");
-        let seen = Arc::default();
+        let health = Arc::default();
         let (direct, router, token, curl) = (false, None, None, None);
-        let (encrypted, curl_options) = (is_encrypted(&endpoints), tls.curl);
-        Self {
-            http,
-            endpoints,
-            encrypted,
-            curl_options,
-            seen,
-            timeout,
-            direct,
-            router,
-            token,
-            curl,
-        }
+        let (encrypted, curl_options) = (uses_tls(&endpoints), tls.curl_options);
+        Self { http, endpoints, encrypted, curl_options, health, timeout, direct, router, token, curl }
     }
 
     /// Returns a client whose key requests are never forwarded. A follower serves reads
@@ -172,13 +153,9 @@ impl Client {
     /// Returns a client that prints each request as a `curl` command, which names the token's file
     /// instead of the token.
     #[must_use]
-    pub fn showing_curl(
-        self,
-        token_file: Option<PathBuf>,
-        show: impl Fn(&str) + Send + Sync + 'static,
-    ) -> Self {
+    pub fn showing_curl(self, token_file: Option<PathBuf>, show: impl Fn(&str) + Send + Sync + 'static) -> Self {
         let (show, options) = (Box::new(show), self.curl_options.clone());
-        let curl = curl::Curl { show, options, token_file };
+        let curl = curl::CurlPrinter { show, options, token_file };
         Self { curl: Some(Arc::new(curl)), ..self }
     }
 
@@ -188,79 +165,70 @@ impl Client {
     }
 
     /// Asks the node at this address, which need not be one of the endpoints, and no other.
-    async fn read_from<T: DeserializeOwned>(
-        &self,
-        address: &str,
-        call: Call,
-    ) -> Result<T, ClientError> {
-        let endpoint = endpoint(address, if self.encrypted { "https" } else { "http" })?;
-        self.send_to(&endpoint, &call, self.deadline(&call)).await?.json(false)
+    async fn read_from_node<T: DeserializeOwned>(&self, address: &str, call: ApiRequest) -> Result<T, ClientError> {
+        let endpoint = parse_endpoint(address, if self.encrypted { "https" } else { "http" })?;
+        self.send_to(&endpoint, &call, self.deadline(&call)).await?.parse_json(false)
     }
 
     /// Returns when a call that begins now must be over, all its attempts together.
-    fn deadline(&self, call: &Call) -> Instant {
-        Instant::now() + self.timeout.unwrap_or(call.default_timeout) + call.waits
+    fn deadline(&self, call: &ApiRequest) -> Instant {
+        Instant::now() + self.timeout.unwrap_or(call.default_timeout) + call.long_poll_wait
     }
 
     /// Sends `call` to this endpoint, following redirects.
-    async fn send_to(
-        &self,
-        endpoint: &str,
-        call: &Call,
-        deadline: Instant,
-    ) -> Result<Answer, ClientError> {
-        let mut answer = self.send_once(endpoint, call, deadline).await?;
+    async fn send_to(&self, endpoint: &str, call: &ApiRequest, deadline: Instant) -> Result<ApiResponse, ClientError> {
+        let mut response = self.send_once(endpoint, call, deadline).await?;
         for _ in 0..REDIRECTS_MAX {
-            if answer.status != StatusCode::TEMPORARY_REDIRECT {
+            if response.status != StatusCode::TEMPORARY_REDIRECT {
                 break;
             }
-            let next = answer.redirected_to()?;
-            answer = self.send_once(&next, call, deadline).await?;
+            let next = response.redirect_endpoint()?;
+            response = self.send_once(&next, call, deadline).await?;
         }
-        answer.checked(call.mutates)
+        response.error_for_status(call.mutates)
     }
 
     /// Sends `call` to this endpoint alone.
     async fn send_once(
         &self,
         endpoint: &str,
-        call: &Call,
+        call: &ApiRequest,
         deadline: Instant,
-    ) -> Result<Answer, ClientError> {
+    ) -> Result<ApiResponse, ClientError> {
         let (mutates, begun) = (call.mutates, Instant::now());
         let left = deadline.saturating_duration_since(begun);
         // After a failover, pass on only the remaining time.
         let told = self.timeout.is_some() || self.router.is_some();
-        let told = told.then_some(left.saturating_sub(call.waits));
-        let sent = self.request(endpoint, call, told).timeout(left + ANSWER_GRACE).send().await;
+        let told = told.then_some(left.saturating_sub(call.long_poll_wait));
+        let sent = self.build_http_request(endpoint, call, told).timeout(left + RESPONSE_GRACE).send().await;
         let response = sent.map_err(|error| {
-            self.seen.silent(endpoint);
-            ClientError::from_send(endpoint, mutates, &error)
+            self.health.mark_unresponsive(endpoint);
+            ClientError::from_send_error(endpoint, mutates, &error)
         })?;
-        let at_once = !mutates && call.waits.is_zero();
-        self.seen.answered(endpoint, at_once.then(|| begun.elapsed()));
+        let at_once = !mutates && call.long_poll_wait.is_zero();
+        self.health.record_response(endpoint, at_once.then(|| begun.elapsed()));
         let (status, headers) = (response.status(), response.headers().clone());
         tracing::debug!(endpoint, call.target, status = status.as_u16(), "answered");
-        let body = read_body(response).await.map_err(|why| ClientError::NoAnswer {
+        let body = read_limited_body(response).await.map_err(|why| ClientError::NoAnswer {
             endpoint: endpoint.to_owned(),
             why,
             mutates,
         })?;
-        Ok(Answer { endpoint: endpoint.to_owned(), status, headers, body })
+        Ok(ApiResponse { endpoint: endpoint.to_owned(), status, headers, body })
     }
 
     /// Returns `call` as a request to this endpoint, which may take `timeout`.
-    fn request(
+    fn build_http_request(
         &self,
         endpoint: &str,
-        call: &Call,
+        call: &ApiRequest,
         timeout: Option<Duration>,
     ) -> reqwest::RequestBuilder {
         let endpoint = match endpoint.strip_prefix("http://") {
             Some(authority) if self.encrypted => format!("https://{authority}"),
             _ => endpoint.to_owned(),
         };
-        let url = format!("{endpoint}{}", call.full_target(timeout));
+        let url = format!("{endpoint}{}", call.target_with_timeout(timeout));
         let mut request = self.http.request(call.method.clone(), &url);
         for (name, value) in &call.headers {
             request = request.header(*name, value);
@@ -269,11 +237,11 @@ impl Client {
             request = request.header(header::ROUTE, "local");
         }
         if let Some(token) = &self.token {
-            request = request.header(AUTHORIZATION, token.header());
+            request = request.header(AUTHORIZATION, token.authorization_header());
         }
         // Readiness probes are not the caller's requests.
         if let Some(curl) = self.curl.as_ref().filter(|_| call.target != health::READY_PATH) {
-            curl.show(&url, call);
+            curl.show_request(&url, call);
         }
         request.body(call.body.clone())
     }

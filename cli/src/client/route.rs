@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::routing_table::Router;
-use super::{Answer, Call, Client, ClientError};
+use super::routing_table::ClientRouter;
+use super::{ApiRequest, ApiResponse, Client, ClientError};
 use crate::api::routing::Routing;
 use crate::api::slot;
 
@@ -34,36 +34,36 @@ impl Client {
     }
 
     /// Sends `call` to the leader of `key`, if known.
-    pub(super) async fn send_routed(&self, key: &[u8], call: Call) -> Result<Answer, ClientError> {
+    pub(super) async fn send_routed(&self, key: &[u8], call: ApiRequest) -> Result<ApiResponse, ClientError> {
         let Some(router) = self.router.as_deref() else { return self.send(call).await };
         let deadline = self.deadline(&call);
-        self.refresh_table(router, None).await;
-        let answered = self.send_via(router.leader_of(slot::of(key)), &call, deadline).await;
+        self.refresh_table_if_stale(router, None).await;
+        let answered = self.send_preferring(router.leader_for_slot(slot::of(key)), &call, deadline).await;
         match &answered {
-            Ok(Answer { headers, .. }) => router.observe(headers),
-            Err(ClientError::Problem { headers, .. }) => router.observe(headers),
+            Ok(ApiResponse { headers, .. }) => router.update_from_headers(headers),
+            Err(ClientError::Problem { headers, .. }) => router.update_from_headers(headers),
             Err(_) => router.invalidate(),
         }
         answered
     }
 
-    pub(super) async fn refresh_table(&self, router: &Router, age_max: Option<Duration>) {
+    pub(super) async fn refresh_table_if_stale(&self, router: &ClientRouter, age_max: Option<Duration>) {
         if router.should_refresh(age_max) {
-            self.read_table(router).await;
+            self.fetch_routing_table(router).await;
         }
     }
 
     /// Fetches the table from the first up-to-date node, or else from any.
-    async fn read_table(&self, router: &Router) {
-        let call = Call::local("/v1/routing");
+    async fn fetch_routing_table(&self, router: &ClientRouter) {
+        let call = ApiRequest::get_node_local("/v1/routing");
         let mut best: Option<Routing> = None;
-        for endpoint in self.in_order(None) {
+        for endpoint in self.endpoints_by_preference(None) {
             let read = self.send_once(&endpoint, &call, self.deadline(&call));
-            let Ok(read) = timeout(self.seen.hedge_delay(), read).await else {
-                self.seen.silent(&endpoint);
+            let Ok(read) = timeout(self.health.hedge_delay(), read).await else {
+                self.health.mark_unresponsive(&endpoint);
                 continue;
             };
-            let routing = read.and_then(|answer| answer.checked(false)?.json::<Routing>(false));
+            let routing = read.and_then(|response| response.error_for_status(false)?.parse_json::<Routing>(false));
             let Ok(routing) = routing else { continue };
             let age = |routing: &Routing| routing.age_ms.unwrap_or(u64::MAX);
             if best.as_ref().is_none_or(|best| age(&routing) < age(best)) {
@@ -75,7 +75,7 @@ impl Client {
         }
         if let Some(routing) = best.filter(|routing| !routing.shards.is_empty()) {
             tracing::debug!(map_epoch = routing.map_epoch, "read the routing table");
-            router.take(&routing);
+            router.replace_table(&routing);
         }
     }
 }

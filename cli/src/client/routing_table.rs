@@ -7,30 +7,30 @@ use std::time::Duration;
 use reqwest::header::HeaderMap;
 use tokio::time::Instant;
 
-use super::answer::number;
-use super::endpoint::endpoint;
+use super::answer::header_number;
+use super::endpoint::parse_endpoint;
 use crate::api::header;
 use crate::api::routing::Routing;
 
 /// Minimum interval between routing table refreshes.
-const TABLE_PAUSE: Duration = Duration::from_millis(100);
+const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
-pub(super) struct Router(Mutex<State>);
+pub(super) struct ClientRouter(Mutex<ClientRouterState>);
 
 #[derive(Debug, Default)]
-struct State {
-    table: Table,
+struct ClientRouterState {
+    table: CachedRoutingTable,
     /// Whether the table exists and is believed current.
-    fresh: bool,
+    is_fresh: bool,
     /// When the table was read.
-    read: Option<Instant>,
+    fetched_at: Option<Instant>,
     /// When the table may next be refreshed. Other calls use the old one meanwhile.
-    next: Option<Instant>,
+    next_refresh: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
-struct Table {
+struct CachedRoutingTable {
     map_epoch: u64,
     /// First slot, last slot, shard; in order.
     slots: Vec<(u16, u16, u32)>,
@@ -40,16 +40,12 @@ struct Table {
     nodes: BTreeMap<u32, String>,
 }
 
-impl Table {
-    fn of(routing: &Routing) -> Self {
-        let nodes: BTreeMap<u32, String> = routing
-            .nodes
-            .iter()
-            .filter_map(|node| Some((node.id, endpoint(&node.http, "http").ok()?)))
-            .collect();
+impl CachedRoutingTable {
+    fn from_routing(routing: &Routing) -> Self {
+        let nodes: BTreeMap<u32, String> =
+            routing.nodes.iter().filter_map(|node| Some((node.id, parse_endpoint(&node.http, "http").ok()?))).collect();
         let shards = routing.shards.iter();
-        let ranges = shards
-            .flat_map(|shard| shard.slots.iter().map(|(first, last)| (*first, *last, shard.id)));
+        let ranges = shards.flat_map(|shard| shard.slots.iter().map(|(first, last)| (*first, *last, shard.id)));
         let mut slots: Vec<_> = ranges.collect();
         slots.sort_unstable();
         let leader = |shard: &crate::api::routing::Shard| {
@@ -60,69 +56,69 @@ impl Table {
         Self { map_epoch: routing.map_epoch, slots, leaders, nodes }
     }
 
-    fn shard_of(&self, slot: u16) -> Option<u32> {
+    fn shard_for_slot(&self, slot: u16) -> Option<u32> {
         let at = self.slots.partition_point(|(_, last, _)| *last < slot);
         let (first, _, shard) = self.slots.get(at)?;
         (*first <= slot).then_some(*shard)
     }
 }
 
-impl Router {
-    fn state(&self) -> MutexGuard<'_, State> {
+impl ClientRouter {
+    fn lock(&self) -> MutexGuard<'_, ClientRouterState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the endpoint of the leader of a slot, as far as is known.
-    pub(super) fn leader_of(&self, slot: u16) -> Option<String> {
-        let state = self.state();
-        state.table.leaders.get(&state.table.shard_of(slot)?).cloned()
+    pub(super) fn leader_for_slot(&self, slot: u16) -> Option<String> {
+        let state = self.lock();
+        state.table.leaders.get(&state.table.shard_for_slot(slot)?).cloned()
     }
 
     /// Returns the endpoints of all nodes.
-    pub(super) fn nodes(&self) -> Vec<String> {
-        self.state().table.nodes.values().cloned().collect()
+    pub(super) fn node_endpoints(&self) -> Vec<String> {
+        self.lock().table.nodes.values().cloned().collect()
     }
 
     /// Returns whether the caller should refresh the table: one at a time, and rate-limited.
     pub(super) fn should_refresh(&self, age_max: Option<Duration>) -> bool {
-        let mut state = self.state();
+        let mut state = self.lock();
         let now = Instant::now();
-        let old = age_max.is_some_and(|max| state.read.is_none_or(|read| max < now - read));
-        let shall = (old || !state.fresh) && state.next.is_none_or(|next| next <= now);
+        let old = age_max.is_some_and(|max| state.fetched_at.is_none_or(|read| max < now - read));
+        let shall = (old || !state.is_fresh) && state.next_refresh.is_none_or(|next| next <= now);
         if shall {
-            state.next = Some(now + TABLE_PAUSE);
+            state.next_refresh = Some(now + REFRESH_INTERVAL_MIN);
         }
         shall
     }
 
-    pub(super) fn take(&self, routing: &Routing) {
-        let mut state = self.state();
-        let table = Table::of(routing);
+    pub(super) fn replace_table(&self, routing: &Routing) {
+        let mut state = self.lock();
+        let table = CachedRoutingTable::from_routing(routing);
         if state.table.map_epoch <= table.map_epoch {
             state.table = table;
-            state.fresh = true;
-            state.read = Some(Instant::now());
+            state.is_fresh = true;
+            state.fetched_at = Some(Instant::now());
         }
     }
 
     /// Marks the table as possibly stale.
     pub(super) fn invalidate(&self) {
-        self.state().fresh = false;
+        self.lock().is_fresh = false;
     }
 
     /// Learns from the headers of an answer about a key who leads its shard, and whether the slot map has
     /// changed.
-    pub(super) fn observe(&self, headers: &HeaderMap) {
-        let mut state = self.state();
-        let epoch: Option<u64> = number(headers, header::MAP_EPOCH);
+    pub(super) fn update_from_headers(&self, headers: &HeaderMap) {
+        let mut state = self.lock();
+        let epoch: Option<u64> = header_number(headers, header::MAP_EPOCH);
         if epoch.is_some_and(|epoch| state.table.map_epoch < epoch) {
-            state.fresh = false;
+            state.is_fresh = false;
         }
-        let shard_and_leader = number(headers, header::SHARD).zip(number(headers, header::LEADER));
+        let shard_and_leader = header_number(headers, header::SHARD).zip(header_number(headers, header::LEADER));
         if let Some((shard, leader)) = shard_and_leader {
             match state.table.nodes.get(&leader).cloned() {
                 Some(leader) => drop(state.table.leaders.insert(shard, leader)),
-                None => state.fresh = false,
+                None => state.is_fresh = false,
             }
         }
     }

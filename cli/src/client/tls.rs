@@ -22,7 +22,7 @@ pub const CERT_ENV: &str = "STEADFAST_CERT";
 pub struct Tls {
     pub(super) config: ClientConfig,
     /// The equivalent curl options.
-    pub(super) curl: String,
+    pub(super) curl_options: String,
 }
 
 /// Why the TLS settings cannot be loaded.
@@ -53,28 +53,28 @@ impl Tls {
     pub fn read(ca: Option<&Path>, cert: Option<&Path>) -> Result<Self, TlsError> {
         let mut roots = RootCertStore::empty();
         if let Some(path) = ca {
-            for certificate in certificates(path, &read(path)?)? {
-                roots.add(certificate).map_err(|error| malformed(path, &error))?;
+            for certificate in parse_certificates(path, &read_pem_file(path)?)? {
+                roots.add(certificate).map_err(|error| malformed_file_error(path, &error))?;
             }
         } else {
             // System trust stores often contain invalid certificates.
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         }
-        let config = trusting(roots);
+        let config = config_with_roots(roots);
         let option = |name: &str, path: Option<&Path>| {
             path.map(|path| format!(" {name} {}", quoted(&path.display().to_string())))
         };
-        let curl = [option("--cacert", ca), option("--cert", cert)];
-        let curl = curl.into_iter().flatten().collect();
+        let curl_options = [option("--cacert", ca), option("--cert", cert)];
+        let curl_options = curl_options.into_iter().flatten().collect();
         let Some(path) = cert else {
-            return Ok(Self { config: config.with_no_client_auth(), curl });
+            return Ok(Self { config: config.with_no_client_auth(), curl_options });
         };
-        let text = read(path)?;
+        let text = read_pem_file(path)?;
         let key = PrivateKeyDer::from_pem_slice(&text).map_err(|_no_key| {
-            malformed(path, &"it holds no private key; put the certificate and its key in one file")
+            malformed_file_error(path, &"it holds no private key; put the certificate and its key in one file")
         })?;
-        let shown = config.with_client_auth_cert(certificates(path, &text)?, key);
-        shown.map(|config| Self { config, curl }).map_err(|error| malformed(path, &error))
+        let shown = config.with_client_auth_cert(parse_certificates(path, &text)?, key);
+        shown.map(|config| Self { config, curl_options }).map_err(|error| malformed_file_error(path, &error))
     }
 
     /// Returns the settings, for connections that another client makes.
@@ -83,43 +83,40 @@ impl Tls {
     }
 
     /// Trusts no CA, which is enough for `http://`.
-    pub(super) fn none() -> Self {
-        let config = trusting(RootCertStore::empty()).with_no_client_auth();
-        Self { config, curl: String::new() }
+    pub(super) fn without_roots() -> Self {
+        let config = config_with_roots(RootCertStore::empty()).with_no_client_auth();
+        Self { config, curl_options: String::new() }
     }
 }
 
 /// Returns the ciphers of clients and nodes.
-#[expect(
-    deprecated,
-    reason = "one that resists quantum computers takes cmake, and minutes to build"
-)]
+#[expect(deprecated, reason = "one that resists quantum computers takes cmake, and minutes to build")]
 pub fn provider() -> Arc<CryptoProvider> {
     // By default P-384 comes first, with which each handshake costs milliseconds.
     let kx_groups = vec![X25519, SECP256R1, SECP384R1];
     Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() })
 }
 
-fn trusting(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+fn config_with_roots(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClientCert> {
     ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("the provider has ciphers for all versions")
         .with_root_certificates(roots)
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+fn read_pem_file(path: &Path) -> Result<Vec<u8>, TlsError> {
     std::fs::read(path).map_err(|why| TlsError::Unreadable { path: path.to_owned(), why })
 }
 
-fn malformed(path: &Path, why: &impl ToString) -> TlsError {
+fn malformed_file_error(path: &Path, why: &impl ToString) -> TlsError {
     TlsError::Malformed { path: path.to_owned(), why: why.to_string() }
 }
 
-fn certificates(path: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+fn parse_certificates(path: &Path, text: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let read = CertificateDer::pem_slice_iter(text).collect::<Result<Vec<_>, _>>();
-    let read = read.map_err(|error| malformed(path, &error))?;
+    let read = read.map_err(|error| malformed_file_error(path, &error))?;
     if read.is_empty() {
-        return Err(malformed(path, &"it holds no PEM certificate (BEGIN CERTIFICATE)"));
+        return Err(malformed_file_error(path, &"it holds no PEM certificate (BEGIN CERTIFICATE)"));
     }
     Ok(read)
 }

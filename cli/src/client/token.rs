@@ -39,8 +39,7 @@ impl Token {
     /// Reads a token from a file; space around it is not part of it.
     pub fn read(path: &Path) -> Result<Self, TokenError> {
         let shown = path.display().to_string();
-        let text = std::fs::read_to_string(path)
-            .map_err(|why| TokenError::Unreadable { path: shown.clone(), why })?;
+        let text = std::fs::read_to_string(path).map_err(|why| TokenError::Unreadable { path: shown.clone(), why })?;
         Self::new(&text).ok_or(TokenError::Malformed { path: shown })
     }
 
@@ -51,9 +50,9 @@ impl Token {
         fits.then(|| Self(text.into()))
     }
 
-    pub(super) fn header(&self) -> HeaderValue {
-        let mut value = HeaderValue::try_from(format!("Bearer {}", self.0))
-            .expect("a token has visible characters alone");
+    pub(super) fn authorization_header(&self) -> HeaderValue {
+        let mut value =
+            HeaderValue::try_from(format!("Bearer {}", self.0)).expect("a token has visible characters alone");
         value.set_sensitive(true);
         value
     }

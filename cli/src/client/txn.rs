@@ -1,8 +1,8 @@
 //! Transactions.
 
 use super::kv::Facts;
-use super::{Call, Client, ClientError};
-use crate::api::ops::{Op, named};
+use super::{ApiRequest, Client, ClientError};
+use crate::api::ops::{Op, key_from_text_or_base64};
 use crate::api::txn::{PATH, TxnAnswer, TxnRequest};
 
 /// A transaction that was executed.
@@ -17,13 +17,13 @@ pub struct Transacted {
 impl Client {
     /// Executes all operations of a list, or none. The keys must be in one slot.
     pub async fn txn(&self, request: &TxnRequest) -> Result<Transacted, ClientError> {
-        let call = Call::post_json(PATH.to_owned(), request);
+        let call = ApiRequest::post_json(PATH.to_owned(), request);
         // All keys are in one slot, so any of them can route.
         let answer = match first_key(request) {
             Some(key) => self.send_routed(&key, call).await?,
             None => self.send(call).await?,
         };
-        Ok(Transacted { answer: answer.json(true)?, facts: Facts::of(&answer.headers) })
+        Ok(Transacted { answer: answer.parse_json(true)?, facts: Facts::from_headers(&answer.headers) })
     }
 
     /// The name of [`Self::txn`] in version 0.1.
@@ -36,7 +36,7 @@ impl Client {
 /// Returns the first key that a transaction names, if it can be read.
 fn first_key(request: &TxnRequest) -> Option<Vec<u8>> {
     let conditions = request.conditions.iter().map(|it| (&it.key, &it.key64));
-    let mut conditions = conditions.filter_map(|(key, key64)| named(key.as_ref(), key64.as_ref()));
+    let mut conditions = conditions.filter_map(|(key, key64)| key_from_text_or_base64(key.as_ref(), key64.as_ref()));
     let operations = || request.then.iter().chain(&request.otherwise);
     conditions.next().or_else(|| operations().find_map(Op::key))
 }
@@ -58,8 +58,7 @@ mod tests {
         let put = Op::Put(PutOp { key: Some("b".to_owned()), ..PutOp::default() });
         assert_eq!(first_key(&of(vec![], vec![put])), Some(b"b".to_vec()));
         let condition = TxnCondition { key: Some("a".to_owned()), ..TxnCondition::default() };
-        let request =
-            TxnRequest { conditions: vec![condition], ..of(vec![get(Some("c"), None)], vec![]) };
+        let request = TxnRequest { conditions: vec![condition], ..of(vec![get(Some("c"), None)], vec![]) };
         assert_eq!(first_key(&request), Some(b"a".to_vec()));
     }
 }

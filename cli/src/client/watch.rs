@@ -8,7 +8,7 @@ use reqwest::Method;
 use tokio::time::{Instant, sleep};
 
 use super::bulk::Export;
-use super::{Call, Client, ClientError, push_parameter};
+use super::{ApiRequest, Client, ClientError, append_query_parameter};
 use crate::api::key::to_key64;
 use crate::api::watch::{WATCH_PATH, WatchEvent, WatchEventKind};
 use crate::exit::Exit;
@@ -16,7 +16,7 @@ use crate::exit::Exit;
 /// How long a watch tries to resume before it returns the error.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause before each attempt.
-const RESUME_INTERVAL: Duration = Duration::from_millis(100);
+const RESUME_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Longest event: the longest key, escaped, and a position in the most shards fit several times.
 const EVENT_BYTES_MAX: usize = 64 << 10;
 
@@ -26,11 +26,11 @@ pub struct Watch {
     client: Client,
     prefix: Vec<u8>,
     position: String,
-    connection: Option<Connection>,
+    connection: Option<WatchConnection>,
 }
 
 #[derive(Debug)]
-struct Connection {
+struct WatchConnection {
     endpoint: String,
     body: Export,
     buffer: BytesMut,
@@ -46,23 +46,19 @@ impl Client {
     }
 
     /// Returns a stream, and the position at which it begins.
-    async fn open_watch(
-        &self,
-        prefix: &[u8],
-        after: Option<&str>,
-    ) -> Result<(Connection, String), ClientError> {
+    async fn open_watch(&self, prefix: &[u8], after: Option<&str>) -> Result<(WatchConnection, String), ClientError> {
         let mut target = WATCH_PATH.to_owned();
-        push_parameter(&mut target, "prefix64", &to_key64(prefix));
+        append_query_parameter(&mut target, "prefix64", &to_key64(prefix));
         if let Some(after) = after {
             let after = utf8_percent_encode(after, NON_ALPHANUMERIC);
-            push_parameter(&mut target, "after", &after.to_string());
+            append_query_parameter(&mut target, "after", &after.to_string());
         }
-        let call = &Call::new(Method::GET, target);
+        let call = &ApiRequest::new(Method::GET, target);
         let open = |endpoint: String| async move {
-            let body = self.stream_from(&endpoint, call).await.map_err(skip_old_release);
-            let body = body.inspect_err(|_error| self.seen.silent(&endpoint))?;
-            let mut connection = Connection { endpoint, body, buffer: BytesMut::new() };
-            let first = connection.next().await?;
+            let body = self.open_export_stream(&endpoint, call).await.map_err(fail_over_if_unsupported);
+            let body = body.inspect_err(|_error| self.health.mark_unresponsive(&endpoint))?;
+            let mut connection = WatchConnection { endpoint, body, buffer: BytesMut::new() };
+            let first = connection.next_event().await?;
             Ok((connection, first.position))
         };
         self.with_failover(None, self.deadline(call), open).await
@@ -82,10 +78,10 @@ impl Watch {
     pub async fn next(&mut self) -> Result<WatchEvent, ClientError> {
         loop {
             let Some(connection) = &mut self.connection else {
-                self.connection = Some(self.resume().await?);
+                self.connection = Some(self.reconnect().await?);
                 continue;
             };
-            match connection.next().await {
+            match connection.next_event().await {
                 Ok(event) => {
                     self.position.clone_from(&event.position);
                     if !matches!(event.kind, WatchEventKind::Progress | WatchEventKind::End) {
@@ -93,7 +89,7 @@ impl Watch {
                     }
                 }
                 Err(error) => {
-                    self.client.seen.silent(&connection.endpoint);
+                    self.client.health.mark_unresponsive(&connection.endpoint);
                     self.connection = None;
                     if error.exit() != Exit::Unavailable {
                         return Err(error);
@@ -104,10 +100,10 @@ impl Watch {
         }
     }
 
-    async fn resume(&self) -> Result<Connection, ClientError> {
+    async fn reconnect(&self) -> Result<WatchConnection, ClientError> {
         let deadline = Instant::now() + RESUME_TIMEOUT;
         loop {
-            sleep(RESUME_INTERVAL).await;
+            sleep(RESUME_RETRY_INTERVAL).await;
             match self.client.open_watch(&self.prefix, Some(&self.position)).await {
                 Err(error) if error.exit() == Exit::Unavailable && Instant::now() < deadline => {
                     tracing::debug!(%error, "a watch cannot resume yet");
@@ -118,8 +114,8 @@ impl Watch {
     }
 }
 
-impl Connection {
-    async fn next(&mut self) -> Result<WatchEvent, ClientError> {
+impl WatchConnection {
+    async fn next_event(&mut self) -> Result<WatchEvent, ClientError> {
         let endpoint = || self.endpoint.clone();
         loop {
             let strange = |why| ClientError::Strange { endpoint: endpoint(), why, mutates: false };
@@ -136,7 +132,7 @@ impl Connection {
 }
 
 /// Moves on to the next endpoint if a node does not support watches yet, as in a rolling upgrade.
-fn skip_old_release(error: ClientError) -> ClientError {
+fn fail_over_if_unsupported(error: ClientError) -> ClientError {
     if let ClientError::Problem { endpoint, problem, .. } = &error
         && problem.status == 404
     {

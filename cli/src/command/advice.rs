@@ -3,15 +3,12 @@
 use crate::client::ClientError;
 
 /// Command-line hints by problem code. Other codes keep the server's hint.
-const TYPED: &[(&str, &str)] = &[
+const CLI_HINTS: &[(&str, &str)] = &[
     ("bad-cursor", "start again without --resume: an export can resume only on the same cluster"),
     ("bad-json", "add --help to see the usage"),
     ("bad-key", "use a key of 1 to 1024 bytes"),
     ("bad-max-staleness", "--consistency stale --max-staleness 500ms"),
-    (
-        "bad-min-revision",
-        "--consistency stale --min-revision 41: `applied` from an earlier response",
-    ),
+    ("bad-min-revision", "--consistency stale --min-revision 41: `applied` from an earlier response"),
     ("bad-ttl", "a time to live such as 60s, up to a hundred years"),
     ("bad-user", "add --help to see the usage"),
     ("bad-wait", "--if-changed ETAG --wait 30s"),
@@ -21,10 +18,7 @@ const TYPED: &[(&str, &str)] = &[
         "check that all nodes are running and can reach each other, then repeat the command to \
          resume. If the list is wrong, see docs/operate.md",
     ),
-    (
-        "no-leader",
-        "steadfast cluster status: a majority of the shard's nodes must be up and reach each other",
-    ),
+    ("no-leader", "steadfast cluster status: a majority of the shard's nodes must be up and reach each other"),
     ("name-in-use", "steadfast user list shows each user's roles and tokens"),
     ("no-such-name", "steadfast user list, steadfast role list, or steadfast namespace list"),
     ("no-such-route", "steadfast version: is the node older than this client?"),
@@ -38,20 +32,13 @@ const TYPED: &[(&str, &str)] = &[
         "raise --max-staleness or --timeout, or point --endpoint at a node that can reach the \
          leader",
     ),
-    (
-        "transfer-unfinished",
-        "steadfast cluster status, then retry: it does nothing if the node already leads",
-    ),
-    (
-        "unauthorized",
-        "--token-file FILE, or STEADFAST_TOKEN_FILE: a user's token, or the cluster token",
-    ),
+    ("transfer-unfinished", "steadfast cluster status, then retry: it does nothing if the node already leads"),
+    ("unauthorized", "--token-file FILE, or STEADFAST_TOKEN_FILE: a user's token, or the cluster token"),
 ];
 
-/// Returns what to type after this error.
-pub(super) fn of(error: &ClientError) -> String {
+pub(super) fn hint_for_error(error: &ClientError) -> String {
     let ClientError::Problem { problem, .. } = error else { return error.advice() };
-    let typed = TYPED.iter().find(|(code, _)| *code == problem.code);
+    let typed = CLI_HINTS.iter().find(|(code, _)| *code == problem.code);
     typed.map_or_else(|| error.advice(), |(_, advice)| (*advice).to_owned())
 }
 
@@ -60,9 +47,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_is_about_a_code_that_there_is() {
+    fn every_hint_names_an_existing_problem_code() {
         let document = include_str!("../../../docs/reference/error-codes.md");
-        for (code, _) in TYPED {
+        for (code, _) in CLI_HINTS {
             assert!(document.contains(&format!("\n| `{code}` | ")), "there is no code {code}");
         }
     }

@@ -4,42 +4,42 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
-use super::error::CommandError;
+use super::error::CliError;
 use crate::api::duration::parse_ms;
 
-pub(super) fn key_bytes(key: OsString) -> Result<Vec<u8>, CommandError> {
+pub(super) fn parse_key(key: OsString) -> Result<Vec<u8>, CliError> {
     if key.is_empty() {
         let what = "the key is empty; a key has 1 to 1024 bytes";
-        return Err(CommandError::usage(what, "give a key, such as greeting"));
+        return Err(CliError::usage(what, "give a key, such as greeting"));
     }
     Ok(key.into_vec())
 }
 
-pub(super) fn timeout(text: &str) -> Result<Duration, String> {
-    bounded_duration(text, "a timeout", "30s")
+pub(super) fn parse_timeout(text: &str) -> Result<Duration, String> {
+    parse_duration_up_to(text, "a timeout", "30s")
 }
 
 /// Anything longer should be reported as no progress.
-pub(super) fn wait_time(text: &str) -> Result<Duration, String> {
-    bounded_duration(text, "a wait", "24h")
+pub(super) fn parse_wait_duration(text: &str) -> Result<Duration, String> {
+    parse_duration_up_to(text, "a wait", "24h")
 }
 
-pub(super) fn ttl(text: &str) -> Result<Duration, String> {
-    positive_ms(text, "a time to live").map(Duration::from_millis)
+pub(super) fn parse_ttl(text: &str) -> Result<Duration, String> {
+    parse_positive_ms(text, "a time to live").map(Duration::from_millis)
 }
 
-pub(super) fn staleness_ms(text: &str) -> Result<u64, String> {
-    positive_ms(text, "--max-staleness")
+pub(super) fn parse_staleness_ms(text: &str) -> Result<u64, String> {
+    parse_positive_ms(text, "--max-staleness")
 }
 
-fn bounded_duration(text: &str, what: &str, max: &str) -> Result<Duration, String> {
-    match positive_ms(text, what)? {
-        ms if positive_ms(max, what)? < ms => Err(format!("{what} must be at most {max}")),
+fn parse_duration_up_to(text: &str, what: &str, max: &str) -> Result<Duration, String> {
+    match parse_positive_ms(text, what)? {
+        ms if parse_positive_ms(max, what)? < ms => Err(format!("{what} must be at most {max}")),
         ms => Ok(Duration::from_millis(ms)),
     }
 }
 
-fn positive_ms(text: &str, what: &str) -> Result<u64, String> {
+fn parse_positive_ms(text: &str, what: &str) -> Result<u64, String> {
     match parse_ms(text).map_err(|error| error.to_string())? {
         0 => Err(format!("{what} must be at least 1ms")),
         ms => Ok(ms),
@@ -47,7 +47,7 @@ fn positive_ms(text: &str, what: &str) -> Result<u64, String> {
 }
 
 /// Reads an ETag, with or without the quotes that shells eat.
-pub(super) fn etag(text: &str) -> Result<String, String> {
+pub(super) fn parse_etag(text: &str) -> Result<String, String> {
     let bare = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(text);
     if bare.is_empty() || !bare.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
         return Err("an ETag is what put and get --meta print, such as 7".to_owned());
@@ -55,16 +55,16 @@ pub(super) fn etag(text: &str) -> Result<String, String> {
     Ok(format!("\"{bare}\""))
 }
 
-pub(super) fn shard_id(text: &str) -> Result<u32, String> {
-    id(text, 's').ok_or_else(|| "a shard is a number, such as 1 or s1".to_owned())
+pub(super) fn parse_shard_id(text: &str) -> Result<u32, String> {
+    parse_prefixed_id(text, 's').ok_or_else(|| "a shard is a number, such as 1 or s1".to_owned())
 }
 
-pub(super) fn node_id(text: &str) -> Result<u32, String> {
-    id(text, 'n').ok_or_else(|| "a node is a number, such as 2 or n2".to_owned())
+pub(super) fn parse_node_id(text: &str) -> Result<u32, String> {
+    parse_prefixed_id(text, 'n').ok_or_else(|| "a node is a number, such as 2 or n2".to_owned())
 }
 
 /// Reads a number, with or without the letter that tables print before it.
-fn id(text: &str, letter: char) -> Option<u32> {
+fn parse_prefixed_id(text: &str, letter: char) -> Option<u32> {
     let digits = text.strip_prefix(letter).unwrap_or(text);
     digits.parse().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()))
 }
@@ -74,12 +74,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_may_have_the_letter_that_tables_print() {
-        assert_eq!((shard_id("1"), shard_id("s1")), (Ok(1), Ok(1)));
-        assert_eq!((node_id("2"), node_id("n2")), (Ok(2), Ok(2)));
+    fn shard_and_node_ids_accept_a_letter_prefix() {
+        assert_eq!((parse_shard_id("1"), parse_shard_id("s1")), (Ok(1), Ok(1)));
+        assert_eq!((parse_node_id("2"), parse_node_id("n2")), (Ok(2), Ok(2)));
         for bad in ["", "s", "n1", "ss1", "-1", "+1", "1.0", "0x1", "4294967296", "\u{661}"] {
-            assert!(shard_id(bad).is_err(), "{bad}");
+            assert!(parse_shard_id(bad).is_err(), "{bad}");
         }
-        assert!(node_id("s2").is_err());
+        assert!(parse_node_id("s2").is_err());
     }
 }

@@ -3,15 +3,15 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
-use super::error::CommandError;
+use super::error::CliError;
 use super::write;
 use crate::api::many::{BatchRequest, ManyAnswer};
 use crate::api::ops::{DeleteOp, GetOp, IncrOp, Op, PutOp};
 use crate::api::problem::code;
 use crate::api::txn::TxnRequest;
 use crate::client::{Client, ClientError};
-use crate::output::Output;
-use crate::output::data::{Data, bytes_of};
+use crate::output::CliOutput;
+use crate::output::data::{KeyCommandOutput, decode_text_or_base64};
 
 pub(super) const BATCH_HELP: &str = "\
 Runs multiple independent operations. Those in the same slot run in order.
@@ -30,42 +30,37 @@ Operations are JSON lines, or the body of POST /v1/batch:
 Any number of operations is accepted, and sent 1000 at a time. Prints each result and exits with the
 worst code: 7 if any outcome is unknown.";
 
-/// Longest text of a batch: it is held in memory, with what came of it.
-const BYTES_MAX: usize = 256 << 20;
+/// A batch is held in memory, with its results.
+const BATCH_BYTES_MAX: usize = 256 << 20;
 
 #[derive(Clone, Debug, clap::Args)]
-pub struct Batch {
+pub struct BatchCliArgs {
     /// The operations, @FILE to read a file, or - for standard input
     #[arg(value_name = "JSON|-|@FILE")]
     operations: OsString,
 }
 
-impl Batch {
-    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
-        let bytes = write::read_text(&self.operations, BYTES_MAX, "a batch")?;
-        let ops = parse(&bytes)?;
-        let keys = ops.iter().map(key).collect();
+impl BatchCliArgs {
+    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
+        let bytes = write::read_argument_text(&self.operations, BATCH_BYTES_MAX, "a batch")?;
+        let ops = parse_batch_ops(&bytes)?;
+        let keys = ops.iter().map(op_key).collect();
         let ManyAnswer { results } = client.batch(ops).await?;
-        Ok(Output::Data(Data::Batched { keys, results }))
+        Ok(CliOutput::Keys(KeyCommandOutput::Batch { keys, results }))
     }
 }
 
 /// Reads operations: one object that has them all, or one on each line.
-fn parse(bytes: &[u8]) -> Result<Vec<Op>, CommandError> {
+fn parse_batch_ops(bytes: &[u8]) -> Result<Vec<Op>, CliError> {
     let unreadable = |what: String| {
-        CommandError::usage(
-            format!("the operations cannot be read: {what}"),
-            "steadfast batch --help shows examples",
-        )
+        CliError::usage(format!("the operations cannot be read: {what}"), "steadfast batch --help shows examples")
     };
     let ops = match serde_json::from_slice::<BatchRequest>(bytes) {
         Ok(request) => request.ops,
         Err(_not_one) => {
             let lines = bytes.split(|byte| *byte == b'\n').enumerate();
             let lines = lines.filter(|(_, line)| !line.trim_ascii().is_empty());
-            let op = |(at, line)| {
-                serde_json::from_slice::<Op>(line).map_err(|error| (at + 1, error.to_string()))
-            };
+            let op = |(at, line)| serde_json::from_slice::<Op>(line).map_err(|error| (at + 1, error.to_string()));
             let ops: Result<Vec<_>, _> = lines.map(op).collect();
             ops.map_err(|(line, why)| unreadable(format!("line {line}: {why}")))?
         }
@@ -76,13 +71,12 @@ fn parse(bytes: &[u8]) -> Result<Vec<Op>, CommandError> {
     Ok(ops)
 }
 
-/// Returns the key of an operation, for whoever reads what came of it.
-fn key(op: &Op) -> Vec<u8> {
+fn op_key(op: &Op) -> Vec<u8> {
     let (Op::Get(GetOp { key, key64 })
     | Op::Put(PutOp { key, key64, .. })
     | Op::Delete(DeleteOp { key, key64, .. })
     | Op::Incr(IncrOp { key, key64, .. })) = op;
-    bytes_of(key.as_ref(), key64.as_ref())
+    decode_text_or_base64(key.as_ref(), key64.as_ref())
 }
 
 pub(super) const TXN_HELP: &str = "\
@@ -104,28 +98,25 @@ Exits with 0 if the conditions held, 4 if they did not (`else` ran) or an increm
 was applied), and 7 if the outcome is unknown.";
 
 #[derive(Clone, Debug, clap::Args)]
-pub struct Txn {
+pub struct TxnCliArgs {
     /// The transaction, @FILE to read a file, or - for standard input
     #[arg(value_name = "JSON|-|@FILE")]
     transaction: OsString,
 }
 
-impl Txn {
-    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
-        let bytes = write::read_text(&self.transaction, TXN_BYTES_MAX, "a transaction")?;
+impl TxnCliArgs {
+    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
+        let bytes = write::read_argument_text(&self.transaction, TXN_BYTES_MAX, "a transaction")?;
         let request = parse_txn(&bytes)?;
-        Ok(Output::Data(Data::Transacted(client.txn(&request).await?)))
+        Ok(CliOutput::Keys(KeyCommandOutput::Transaction(client.txn(&request).await?)))
     }
 }
 
 const TXN_BYTES_MAX: usize = 8 << 20;
 
-fn parse_txn(bytes: &[u8]) -> Result<TxnRequest, CommandError> {
+fn parse_txn(bytes: &[u8]) -> Result<TxnRequest, CliError> {
     serde_json::from_slice(bytes).map_err(|error| {
-        CommandError::usage(
-            format!("the transaction cannot be read: {error}"),
-            "steadfast txn --help shows an example",
-        )
+        CliError::usage(format!("the transaction cannot be read: {error}"), "steadfast txn --help shows an example")
     })
 }
 
@@ -142,23 +133,23 @@ Exits with 3 if the reply is nil, 4 if the key's value does not allow the comman
 outcome is unknown.";
 
 #[derive(Clone, Debug, clap::Args)]
-pub struct Do {
+pub struct DoCliArgs {
     /// The command and its arguments; put `--` before a non-numeric argument that starts with a
     /// dash
     #[arg(required = true, value_name = "WORD", allow_negative_numbers = true)]
     words: Vec<OsString>,
 }
 
-impl Do {
-    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
+impl DoCliArgs {
+    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
         let words: Vec<&[u8]> = self.words.iter().map(|word| word.as_bytes()).collect();
-        let done = client.command(&words).await.map_err(for_shell)?;
-        Ok(Output::Data(Data::Commanded(done)))
+        let done = client.command(&words).await.map_err(reword_error_for_shell)?;
+        Ok(CliOutput::Keys(KeyCommandOutput::CommandReply(done)))
     }
 }
 
 /// Strips what is only for programs from an error: Redis's error prefix and the example request.
-fn for_shell(mut error: ClientError) -> CommandError {
+fn reword_error_for_shell(mut error: ClientError) -> CliError {
     let ClientError::Problem { problem, .. } = &mut error else { return error.into() };
     if let Some(detail) = problem.detail.strip_prefix("ERR ") {
         problem.detail = detail.to_owned();
@@ -172,10 +163,7 @@ fn for_shell(mut error: ClientError) -> CommandError {
     if problem.code != code::BAD_COMMAND {
         return error.into();
     }
-    CommandError::usage(
-        problem.detail.clone(),
-        "steadfast do --help lists all commands and their arguments",
-    )
+    CliError::usage(problem.detail.clone(), "steadfast do --help lists all commands and their arguments")
 }
 
 #[cfg(test)]
@@ -184,20 +172,19 @@ mod tests {
     use crate::api::problem::Problem;
 
     #[test]
-    fn operations_are_lines_or_one_request() {
-        let lines =
-            b"{\"put\": {\"key\": \"a\", \"value\": \"1\"}}\n\n{\"get\": {\"key64\": \"_w\"}}\n";
-        let ops = parse(lines).expect("two operations");
-        assert_eq!(ops.iter().map(key).collect::<Vec<_>>(), [b"a".to_vec(), b"\xff".to_vec()]);
+    fn batch_input_is_json_lines_or_one_request() {
+        let lines = b"{\"put\": {\"key\": \"a\", \"value\": \"1\"}}\n\n{\"get\": {\"key64\": \"_w\"}}\n";
+        let ops = parse_batch_ops(lines).expect("two operations");
+        assert_eq!(ops.iter().map(op_key).collect::<Vec<_>>(), [b"a".to_vec(), b"\xff".to_vec()]);
         let request = b"{\"ops\": [{\"put\": {\"key\": \"a\", \"value\": \"1\"}},\n\
                     {\"get\": {\"key64\": \"_w\"}}]}";
-        assert_eq!(parse(request).expect("the same"), ops);
+        assert_eq!(parse_batch_ops(request).expect("the same"), ops);
         for (bad, words) in [
             ("", "there are none"),
             ("{\"get\": {\"key\": \"a\"}}\n{\"got\": {}}", "line 2"),
             ("{\"get\": {\"kye\": \"a\"}}", "line 1"),
         ] {
-            let error = parse(bad.as_bytes()).expect_err(bad).to_string();
+            let error = parse_batch_ops(bad.as_bytes()).expect_err(bad).to_string();
             assert!(error.contains(words), "{error}");
         }
     }
@@ -215,7 +202,7 @@ mod tests {
                 "outcome": "not_applied", "retry": "never",
             }))
             .expect("a problem");
-            let error = for_shell(ClientError::Problem {
+            let error = reword_error_for_shell(ClientError::Problem {
                 endpoint: String::new(),
                 headers: Box::default(),
                 problem: Box::new(problem),

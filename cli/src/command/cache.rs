@@ -2,14 +2,14 @@
 
 use futures_util::future::join_all;
 
-use super::cluster::survey::survey;
-use super::error::CommandError;
+use super::cluster::survey::survey_cluster;
+use super::error::CliError;
 use crate::api::cache::Rank;
 use crate::api::cluster::POLICIES;
 use crate::api::namespace::NamespaceRequest;
 use crate::client::{Client, ClientError};
-use crate::output::Output;
-use crate::output::cache::{CacheReport, TopReport};
+use crate::output::CliOutput;
+use crate::output::cache::{CacheStatsReport, TopKeysReport};
 
 pub(super) const HELP: &str = "\
 Shows cache statistics.
@@ -41,14 +41,14 @@ Leaders scan their keys incrementally while serving. Usage is tracked once a nod
 only with an lfu, lru or s3-fifo policy: see `steadfast cluster eviction`.";
 
 #[derive(Clone, Debug, clap::Subcommand)]
-pub enum Cache {
+pub enum CacheSubcommand {
     /// Show hit ratio, keys, bytes and evictions
     #[command(long_about = STATUS_HELP)]
     Status,
 }
 
 #[derive(Clone, Debug, clap::Args)]
-pub struct Keys {
+pub struct TopKeysCliArgs {
     /// Show the largest keys
     #[arg(long, required_unless_present = "hot", conflicts_with = "hot")]
     big: bool,
@@ -62,40 +62,39 @@ pub struct Keys {
     limit: u16,
 }
 
-impl Cache {
-    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
+impl CacheSubcommand {
+    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
         let Self::Status = self;
-        let (views, silent) =
-            ask(client, &async |endpoint: &str| client.cache(endpoint).await).await?;
-        Ok(Output::Cache(CacheReport::of(&views, silent)))
+        let (views, silent) = query_all_nodes(client, &async |endpoint: &str| client.cache(endpoint).await).await?;
+        Ok(CliOutput::Cache(CacheStatsReport::from_node_views(&views, silent)))
     }
 }
 
-impl Keys {
-    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
+impl TopKeysCliArgs {
+    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
         let rank = if self.hot { Rank::Uses } else { Rank::Bytes };
         let count = usize::from(self.limit);
         let top = async |endpoint: &str| client.top_keys(endpoint, rank, count).await;
-        let (tops, silent) = ask(client, &top).await?;
-        Ok(Output::TopKeys(TopReport::of(tops, rank, count, silent)))
+        let (tops, silent) = query_all_nodes(client, &top).await?;
+        Ok(CliOutput::TopKeys(TopKeysReport::merge(tops, rank, count, silent)))
     }
 }
 
 /// Queries all nodes. Returns their responses and the failures, or an error if none responds.
-async fn ask<T>(
+async fn query_all_nodes<T>(
     client: &Client,
     question: &impl AsyncFn(&str) -> Result<T, ClientError>,
-) -> Result<(Vec<T>, Vec<String>), CommandError> {
-    let report = survey(client).await?;
+) -> Result<(Vec<T>, Vec<String>), CliError> {
+    let report = survey_cluster(client).await?;
     let endpoints: Vec<_> = report.nodes.iter().filter_map(|node| node.http.clone()).collect();
     if endpoints.is_empty() {
-        return Err(CommandError::Unseen { headline: report.headline() });
+        return Err(CliError::NoShardsReported { headline: report.headline() });
     }
     let asked = join_all(endpoints.iter().map(|endpoint| question(endpoint))).await;
     let (mut told, mut silent, mut last) = (Vec::new(), Vec::new(), None);
-    for (endpoint, answer) in endpoints.iter().zip(asked) {
-        match answer {
-            Ok(answer) => told.push(answer),
+    for (endpoint, response) in endpoints.iter().zip(asked) {
+        match response {
+            Ok(response) => told.push(response),
             Err(error) => {
                 silent.push(format!("{endpoint} ({error})"));
                 last = Some(error);
@@ -119,7 +118,7 @@ Examples:
   steadfast cache status                        usage per namespace";
 
 #[derive(Clone, Debug, clap::Subcommand)]
-pub enum Namespace {
+pub enum NamespaceSubcommand {
     /// List namespaces
     #[command(long_about = NAMESPACE_HELP)]
     List,
@@ -152,9 +151,9 @@ pub enum Namespace {
     },
 }
 
-impl Namespace {
-    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
-        Ok(Output::Namespaces(match self {
+impl NamespaceSubcommand {
+    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
+        Ok(CliOutput::Namespaces(match self {
             Self::List => client.namespaces().await?,
             Self::Set { name, prefix, quota, policy, default_ttl, max_value } => {
                 let settings = NamespaceRequest { prefix, quota, policy, default_ttl, max_value };

@@ -17,21 +17,21 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::{Instant, sleep};
 
-use super::error::CommandError;
-use super::stderr::say;
+use super::error::CliError;
+use super::stderr::print_stderr;
 use crate::api::membership::{Already, Kind, Operation, Plan, State};
 use crate::client::Client;
 use crate::client::membership::{Begun, Change};
-use crate::output::Output;
-use crate::output::membership::{Membership, question, sentence};
-use crate::output::style::{Format, Style};
-use crate::output::units::size;
+use crate::output::CliOutput;
+use crate::output::membership::{MembershipOutput, confirmation_prompt, describe_operation_state};
+use crate::output::style::{OutputFormat, TerminalStyle};
+use crate::output::units::format_size;
 
 /// How a change is asked for that has an end to wait for.
 #[derive(Clone, Debug, clap::Args)]
-pub struct ChangeOptions {
+pub struct MembershipChangeFlags {
     #[command(flatten)]
-    pub(super) ask: ConfirmOptions,
+    pub(super) ask: ConfirmationFlags,
 
     /// Wait for completion and show progress; Ctrl-C only stops waiting
     #[arg(long)]
@@ -40,7 +40,7 @@ pub struct ChangeOptions {
 
 /// How any change is asked for.
 #[derive(Clone, Debug, clap::Args)]
-pub struct ConfirmOptions {
+pub struct ConfirmationFlags {
     /// Show the plan without applying it
     #[arg(long)]
     dry_run: bool,
@@ -54,58 +54,52 @@ pub struct ConfirmOptions {
     reason: Option<String>,
 }
 
-impl ChangeOptions {
-    /// Plans a change, confirms and begins it, as far as it is asked for.
-    pub(super) async fn carry_out(
+impl MembershipChangeFlags {
+    /// Plans a change, then confirms and starts it as the flags request.
+    pub(super) async fn plan_and_execute(
         self,
         change: Change,
         client: &Client,
         quiet: bool,
-    ) -> Result<Output, CommandError> {
-        let ConfirmOptions { dry_run, yes, reason } = self.ask;
+    ) -> Result<CliOutput, CliError> {
+        let ConfirmationFlags { dry_run, yes, reason } = self.ask;
         if dry_run {
             let plan = client.plan(&change).await?;
-            return Ok(Output::Membership(Membership::Planned { change, plan }));
+            return Ok(CliOutput::Membership(MembershipOutput::Planned { change, plan }));
         }
         let reason = reason.as_deref();
-        let begun = if yes || is_harmless(&change) {
+        let begun = if yes || needs_no_confirmation(&change) {
             client.begin(&change, None, reason).await?
         } else {
-            begin_as_shown(&change, reason, client).await?
+            confirm_and_begin(&change, reason, client).await?
         };
         let operation = match begun {
             Begun::Now(operation) => operation,
-            Begun::Already(Already { why, operation: Some(operation) })
-                if operation.state == State::Running =>
-            {
+            Begun::Already(Already { why, operation: Some(operation) }) if operation.state == State::Running => {
                 if !quiet {
-                    say(&why);
+                    print_stderr(&why);
                 }
                 operation
             }
             Begun::Already(already) => {
-                return Ok(Output::Membership(Membership::Already(already)));
+                return Ok(CliOutput::Membership(MembershipOutput::AlreadyDone(already)));
             }
         };
-        let operation = if self.wait { follow(client, operation, quiet).await } else { operation };
-        Ok(Output::Membership(Membership::Asked { operation, waited: self.wait }))
+        let operation = if self.wait { wait_for_operation(client, operation, quiet).await } else { operation };
+        Ok(CliOutput::Membership(MembershipOutput::Started { operation, waited: self.wait }))
     }
 }
 
-/// Whether it needs no confirmation: it removes nothing and is reversible.
-fn is_harmless(change: &Change) -> bool {
+/// The change removes nothing and is reversible.
+fn needs_no_confirmation(change: &Change) -> bool {
     matches!(change, Change::Undrain { .. } | Change::Pause | Change::Resume)
 }
 
 /// Shows the plan, asks for confirmation, and starts only that plan. The cluster map changes
 /// constantly while replicas move, so an equivalent newer plan is accepted.
-async fn begin_as_shown(
-    change: &Change,
-    reason: Option<&str>,
-    client: &Client,
-) -> Result<Begun, CommandError> {
+async fn confirm_and_begin(change: &Change, reason: Option<&str>, client: &Client) -> Result<Begun, CliError> {
     if !stdin().is_terminal() || !stderr().is_terminal() {
-        return Err(CommandError::usage(
+        return Err(CliError::usage(
             "this changes the cluster, and there is no terminal to confirm it",
             "--yes confirms it, --dry-run shows the plan",
         ));
@@ -118,16 +112,16 @@ async fn begin_as_shown(
             return Ok(Begun::Already(already));
         }
         if let Some(blocked) = plan.blocked.first() {
-            return Err(CommandError::Refused {
+            return Err(CliError::Refused {
                 what: format!("it would not be safe: shard s{}: {}", blocked.shard, blocked.why),
                 advice: plan.hint.unwrap_or_default(),
             });
         }
-        if agreed.as_ref().is_none_or(|agreed| !is_equivalent(agreed, &plan)) {
+        if agreed.as_ref().is_none_or(|agreed| !is_equivalent_plan(agreed, &plan)) {
             if agreed.is_some() {
-                say("\nthe cluster has changed; this is the new plan:");
+                print_stderr("\nthe cluster has changed; this is the new plan:");
             }
-            confirm(change, &plan)?;
+            confirm_plan(change, &plan)?;
         }
         match client.begin(change, Some(version), reason).await {
             Err(error) if error.is_of_old_plan() => agreed = Some(plan),
@@ -137,7 +131,7 @@ async fn begin_as_shown(
 }
 
 /// Whether confirming one plan also confirms the other.
-fn is_equivalent(agreed: &Plan, plan: &Plan) -> bool {
+fn is_equivalent_plan(agreed: &Plan, plan: &Plan) -> bool {
     // Their bytes grow and shrink with the data.
     let moves = |plan: &Plan| -> Vec<_> {
         let changes = plan.changes.iter();
@@ -146,40 +140,40 @@ fn is_equivalent(agreed: &Plan, plan: &Plan) -> bool {
     (moves(agreed), &agreed.warnings) == (moves(plan), &plan.warnings)
 }
 
-fn confirm(change: &Change, plan: &Plan) -> Result<(), CommandError> {
+fn confirm_plan(change: &Change, plan: &Plan) -> Result<(), CliError> {
     let (change, plan) = (change.clone(), plan.clone());
-    let question = question(&change);
-    let planned = Output::Membership(Membership::Planned { change, plan });
+    let question = confirmation_prompt(&change);
+    let planned = CliOutput::Membership(MembershipOutput::Planned { change, plan });
     let mut shown = Vec::new();
-    let written = planned.write(Format::Table, Style::of_stdout(true), &mut shown);
+    let written = planned.write(OutputFormat::Table, TerminalStyle::for_stdout(true), &mut shown);
     written.expect("a vector takes all");
-    say(&String::from_utf8_lossy(&shown));
-    if is_yes(&question, &mut stdin().lock()) {
+    print_stderr(&String::from_utf8_lossy(&shown));
+    if prompt_yes_no(&question, &mut stdin().lock()) {
         return Ok(());
     }
-    Err(CommandError::Refused { what: "not confirmed".to_owned(), advice: String::new() })
+    Err(CliError::Refused { what: "not confirmed".to_owned(), advice: String::new() })
 }
 
-/// Asks a question, to which anything but yes is no.
-fn is_yes(question: &str, answers: &mut impl BufRead) -> bool {
+/// Anything but yes is no.
+fn prompt_yes_no(question: &str, responses: &mut impl BufRead) -> bool {
     drop(write!(stderr(), "{question} [y/N] "));
-    let mut answer = String::new();
-    let read = answers.read_line(&mut answer);
-    read.is_ok() && ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str())
+    let mut response = String::new();
+    let read = responses.read_line(&mut response);
+    read.is_ok() && ["y", "yes"].contains(&response.trim().to_ascii_lowercase().as_str())
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long to keep polling without a response. A node that does not know the operation yet counts
 /// as none.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const NO_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the operation's last known state: finished, or still running if the wait ended early.
-pub(super) async fn follow(client: &Client, begun: Operation, quiet: bool) -> Operation {
+pub(super) async fn wait_for_operation(client: &Client, begun: Operation, quiet: bool) -> Operation {
     let bar = if quiet { ProgressBar::hidden() } else { ProgressBar::new(0) };
     let mut seen = begun;
     // Ctrl-C also interrupts a request to an unresponsive node.
     tokio::select! {
-        () = watch(client, &mut seen, &bar) => {}
+        () = poll_operation(client, &mut seen, &bar) => {}
         _ = tokio::signal::ctrl_c() => {}
     }
     bar.finish_and_clear();
@@ -187,10 +181,10 @@ pub(super) async fn follow(client: &Client, begun: Operation, quiet: bool) -> Op
 }
 
 /// Polls an operation until it ends or no node has reported it for too long.
-async fn watch(client: &Client, seen: &mut Operation, bar: &ProgressBar) {
+async fn poll_operation(client: &Client, seen: &mut Operation, bar: &ProgressBar) {
     let mut heard = Instant::now();
-    while seen.state == State::Running && heard.elapsed() < SILENCE_MAX {
-        show(bar, seen);
+    while seen.state == State::Running && heard.elapsed() < NO_RESPONSE_TIMEOUT {
+        show_operation_progress(bar, seen);
         sleep(POLL_INTERVAL).await;
         if let Ok(operation) = client.operation(seen.id).await {
             (*seen, heard) = (operation, Instant::now());
@@ -198,7 +192,7 @@ async fn watch(client: &Client, seen: &mut Operation, bar: &ProgressBar) {
     }
 }
 
-fn show(bar: &ProgressBar, operation: &Operation) {
+fn show_operation_progress(bar: &ProgressBar, operation: &Operation) {
     // A drain waits for leadership transfers, not for other operations' replica moves.
     let moves = operation.kind != Kind::Drain;
     let count = |changes: u32| if moves { u64::from(changes) } else { 0 };
@@ -211,8 +205,8 @@ fn show(bar: &ProgressBar, operation: &Operation) {
         _ => "  {bar:10} {pos}/{len} changes, {prefix}, {eta} left  {wide_msg}",
     };
     let waits = operation.waits_for.as_ref().map(|why| format!("waits: {why}"));
-    bar.set_message(waits.unwrap_or_else(|| sentence(operation)));
-    bar.set_prefix(size(operation.bytes_left));
+    bar.set_message(waits.unwrap_or_else(|| describe_operation_state(operation)));
+    bar.set_prefix(format_size(operation.bytes_left));
     bar.set_style(ProgressStyle::with_template(template).expect("all three are well-formed"));
     bar.set_length(made + left);
     bar.set_position(made);
@@ -223,11 +217,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_yes_is_yes() {
-        for (answer, expected) in
-            [("y\n", true), ("Yes\n", true), ("\n", false), ("", false), ("yep\n", false)]
-        {
-            assert_eq!(is_yes("Remove n3?", &mut answer.as_bytes()), expected, "{answer:?}");
+    fn prompt_accepts_only_yes() {
+        for (response, expected) in [("y\n", true), ("Yes\n", true), ("\n", false), ("", false), ("yep\n", false)] {
+            assert_eq!(prompt_yes_no("Remove n3?", &mut response.as_bytes()), expected, "{response:?}");
         }
     }
 }

@@ -3,40 +3,36 @@
 use std::time::Duration;
 
 use super::advice;
-use crate::api::duration::{format_ms, whole_ms};
+use crate::api::duration::{duration_to_ms, format_ms};
 use crate::client::ClientError;
 use crate::client::tls::TlsError;
 use crate::client::token::TokenError;
 use crate::exit::Exit;
 
-/// Why a command failed.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages say it")]
-pub enum CommandError {
+pub enum CliError {
     #[error(transparent)]
     Client(#[from] ClientError),
     #[error(transparent)]
     Token(#[from] TokenError),
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// What was typed cannot be used.
     #[error("{what}")]
     Usage { what: String, advice: String },
-    /// No node reported any shards.
     #[error("{headline}")]
-    Unseen { headline: String },
+    NoShardsReported { headline: String },
     #[error("the import stopped after line {lines}: {error}")]
     Import { error: ClientError, lines: u64 },
     /// A deletion by prefix failed after earlier requests had deleted keys.
     #[error("{error}")]
     PartlyDeleted { error: ClientError, deleted: u64 },
-    #[error("the key is still version {etag} after {}", format_ms(whole_ms(*waited)))]
+    #[error("the key is still version {etag} after {}", format_ms(duration_to_ms(*waited)))]
     Unchanged { etag: String, waited: Duration },
-    #[error("there is no such key after {}", format_ms(whole_ms(*waited)))]
+    #[error("there is no such key after {}", format_ms(duration_to_ms(*waited)))]
     NotAppeared { waited: Duration },
     /// An export, import or watch ended early. `state` says what became of the part before.
     #[error("{what}")]
-    Cut { what: String, state: String, advice: String },
+    TruncatedExport { what: String, state: String, advice: String },
     /// The change would not be safe, or was not confirmed.
     #[error("nothing was started: {what}")]
     Refused { what: String, advice: String },
@@ -44,19 +40,19 @@ pub enum CommandError {
     NoSuchShard { shard: u32, known: Vec<String> },
 }
 
-impl CommandError {
+impl CliError {
     pub(super) fn usage(what: impl Into<String>, advice: impl Into<String>) -> Self {
         Self::Usage { what: what.into(), advice: advice.into() }
     }
 
-    pub(super) fn exit(&self) -> Exit {
+    pub(super) fn exit_code(&self) -> Exit {
         match self {
             Self::Client(error) | Self::Import { error, .. } => error.exit(),
             Self::PartlyDeleted { .. } => Exit::OutcomeUnknown,
-            Self::Cut { .. } => Exit::Unexpected,
+            Self::TruncatedExport { .. } => Exit::Unexpected,
             Self::Unchanged { .. } | Self::NotAppeared { .. } => Exit::WaitDeadline,
             Self::Usage { .. } | Self::Token(_) | Self::Tls(_) => Exit::Usage,
-            Self::Unseen { .. } => Exit::Unavailable,
+            Self::NoShardsReported { .. } => Exit::Unavailable,
             Self::Refused { .. } => Exit::Refused,
             Self::NoSuchShard { .. } => Exit::NotFound,
         }
@@ -66,21 +62,19 @@ impl CommandError {
     pub(super) fn to_text(&self) -> String {
         let advice = self.advice();
         let next = if advice.is_empty() { advice } else { format!("\n  next   {advice}") };
-        format!("error: {self}\n  state  {}{next}", self.state())
+        format!("error: {self}\n  state  {}{next}", self.describe_data_state())
     }
 
-    fn state(&self) -> String {
-        match (self, self.exit()) {
+    fn describe_data_state(&self) -> String {
+        match (self, self.exit_code()) {
             (Self::Import { .. }, Exit::OutcomeUnknown) => {
                 "everything up to that line is imported, and some after it may be"
             }
-            (Self::Import { .. }, _) => {
-                "everything up to that line is imported, and nothing after it"
-            }
+            (Self::Import { .. }, _) => "everything up to that line is imported, and nothing after it",
             (Self::PartlyDeleted { deleted, .. }, _) => {
                 return format!("at least {deleted} keys were deleted, and others may remain");
             }
-            (Self::Cut { state, .. }, _) => state,
+            (Self::TruncatedExport { state, .. }, _) => state,
             (_, Exit::OutcomeUnknown) => "unknown: it may have taken effect, or still may",
             (_, Exit::Unavailable) => "unchanged: nothing was applied; it is safe to try again",
             _ => "unchanged: nothing was applied",
@@ -90,21 +84,17 @@ impl CommandError {
 
     fn advice(&self) -> String {
         match self {
-            Self::Client(error) => return advice::of(error),
+            Self::Client(error) => return advice::hint_for_error(error),
             Self::Import { .. } => {
                 "fix the error, then repeat the command with --resume; standard input cannot be \
                  resumed, so import it again from a file"
             }
             Self::PartlyDeleted { .. } => "the same command deletes the rest",
             Self::Unchanged { .. } | Self::NotAppeared { .. } => "repeat the command to wait again",
-            Self::Usage { advice, .. }
-            | Self::Refused { advice, .. }
-            | Self::Cut { advice, .. } => advice,
-            Self::Token(_) => {
-                "--token-file with a file that holds a user's token, or the cluster token"
-            }
+            Self::Usage { advice, .. } | Self::Refused { advice, .. } | Self::TruncatedExport { advice, .. } => advice,
+            Self::Token(_) => "--token-file with a file that holds a user's token, or the cluster token",
             Self::Tls(_) => "--ca and --cert with PEM files, such as those from `steadfast certs`",
-            Self::Unseen { .. } => "steadfast cluster status",
+            Self::NoShardsReported { .. } => "steadfast cluster status",
             Self::NoSuchShard { .. } => "steadfast shard list",
         }
         .to_owned()

@@ -6,15 +6,15 @@ use std::io::{self, BufRead, BufReader, Seek, SeekFrom, Write};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-use super::error::CommandError;
-use super::read::Reading;
+use super::error::CliError;
+use super::read::ConsistencyFlags;
 use super::stderr::progress_bar;
 use crate::api::bulk::{Line, Manifest};
 use crate::api::key::to_key64;
 use crate::client::Client;
-use crate::output::Output;
-use crate::output::data::Data;
-use crate::output::visible::JsonLines;
+use crate::output::CliOutput;
+use crate::output::data::KeyCommandOutput;
+use crate::output::escape::JsonLinesWriter;
 
 pub(super) const HELP: &str = "\
 Exports keys with their values and TTLs as JSON lines, for `steadfast import`.
@@ -35,11 +35,11 @@ from permanent quorum loss. For each shard it exports the most up-to-date replic
 entry that replica knew was committed, and reports its age. Exits with 10 if the directories lack
 any shard.";
 
-const BAR_OF_KEYS: &str = "  {human_pos} keys  {per_sec}  {elapsed}";
+const KEY_PROGRESS_TEMPLATE: &str = "  {human_pos} keys  {per_sec}  {elapsed}";
 
 /// The arguments of `steadfast export`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct Export {
+pub struct ExportCliArgs {
     /// Key prefix [default: all keys]
     #[arg(default_value = "")]
     pub prefix: OsString,
@@ -61,77 +61,71 @@ pub struct Export {
     pub uncommitted: bool,
 
     #[command(flatten)]
-    reading: Reading,
+    reading: ConsistencyFlags,
 }
 
 /// Writes chunks and tracks the last complete line.
-struct Sink {
+struct ExportSink {
     out: Box<dyn Write>,
     /// Lines before this one are not written: those of a second manifest.
-    skip: u64,
+    skip_lines: u64,
     lines: u64,
     keys: u64,
-    /// The line that is not whole yet.
-    part: Vec<u8>,
+    partial_line: Vec<u8>,
     /// The last complete line that is not a key.
-    mark: Vec<u8>,
-    /// Whether there is a cursor to go on from.
-    is_begun: bool,
+    last_marker: Vec<u8>,
+    has_cursor: bool,
 }
 
-/// Where an export to a file resumes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Begun {
-    /// It is whole, with this many keys.
-    Whole(u64),
+enum ExportResumePoint {
+    /// The export is complete, with this many keys.
+    Complete(u64),
     /// After these bytes, with this cursor.
     At { bytes: u64, cursor: String, keys: u64 },
 }
 
-impl Export {
-    /// Has `write` write all lines to where they go. A file that lacks some of them is removed again.
-    pub fn write(
-        &self,
-        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-    ) -> Result<(), CommandError> {
+impl ExportCliArgs {
+    /// Calls `write` on the output. An incomplete file is removed again.
+    pub fn write_output(&self, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Result<(), CliError> {
         let written = match &self.file {
-            Some(path) => write(&mut create(path)?),
-            None => write(&mut JsonLines::stdout()),
+            Some(path) => write(&mut create_output_file(path)?),
+            None => write(&mut JsonLinesWriter::stdout()),
         };
         match written {
             Err(error) if !is_broken_pipe(&error) => {
-                Err(cut(&error.to_string(), self.file.as_deref(), false))
+                Err(truncated_export_error(&error.to_string(), self.file.as_deref(), false))
             }
             Ok(()) | Err(_) => Ok(()),
         }
     }
 
-    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<Output, CommandError> {
-        let consistency = self.reading.level(None)?;
+    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliOutput, CliError> {
+        let consistency = self.reading.to_consistency(None)?;
         let prefix = self.prefix.into_vec();
         let begun = match &self.file {
-            Some(path) if self.resume && path.exists() => Some(reopen(path, &prefix)?),
-            Some(path) => check_absent(path).map(|()| None)?,
+            Some(path) if self.resume && path.exists() => Some(reopen_for_resume(path, &prefix)?),
+            Some(path) => check_file_absent(path).map(|()| None)?,
             None => None,
         };
         let (out, cursor, keys) = match begun {
-            Some((_, Begun::Whole(keys))) => return Ok(exported(keys, self.file, None)),
-            Some((file, Begun::At { cursor, keys, .. })) => (Some(file), Some(cursor), keys),
+            Some((_, ExportResumePoint::Complete(keys))) => return Ok(export_summary(keys, self.file, None)),
+            Some((file, ExportResumePoint::At { cursor, keys, .. })) => (Some(file), Some(cursor), keys),
             None => (None, None, 0),
         };
         let mut export = client.export_as(&prefix, cursor.as_deref(), consistency).await?;
         let age_ms = export.staleness_ms();
         let mut sink = match (out, &self.file) {
-            (Some(file), _) => Sink { skip: 1, keys, is_begun: true, ..Sink::new(Box::new(file)) },
+            (Some(file), _) => ExportSink { skip_lines: 1, keys, has_cursor: true, ..ExportSink::new(Box::new(file)) },
             // Created late, so an export that never started leaves no file.
-            (None, Some(path)) => Sink::new(Box::new(create(path)?)),
-            (None, None) => Sink::new(Box::new(JsonLines::stdout())),
+            (None, Some(path)) => ExportSink::new(Box::new(create_output_file(path)?)),
+            (None, None) => ExportSink::new(Box::new(JsonLinesWriter::stdout())),
         };
-        let bar = progress_bar(BAR_OF_KEYS, quiet);
+        let bar = progress_bar(KEY_PROGRESS_TEMPLATE, quiet);
         let (mut unwritten, mut broken) = (None, None);
         while unwritten.is_none() && broken.is_none() {
             match export.next().await {
-                Ok(Some(piece)) => unwritten = sink.take(&piece).err(),
+                Ok(Some(piece)) => unwritten = sink.write_chunk(&piece).err(),
                 Ok(None) => break,
                 Err(error) => broken = Some(error.to_string()),
             }
@@ -140,88 +134,81 @@ impl Export {
         bar.finish_and_clear();
         let unwritten = unwritten.or_else(|| sink.out.flush().err());
         if unwritten.as_ref().is_some_and(is_broken_pipe) {
-            return Ok(exported(sink.keys, self.file, age_ms));
+            return Ok(export_summary(sink.keys, self.file, age_ms));
         }
-        let why = match (unwritten, sink.end()) {
-            (None, Some(keys)) => return Ok(exported(keys, self.file, age_ms)),
+        let why = match (unwritten, sink.key_count_if_complete()) {
+            (None, Some(keys)) => return Ok(export_summary(keys, self.file, age_ms)),
             (None, None) => broken.unwrap_or_else(|| "it ended without its end marker".to_owned()),
             (Some(error), _) => format!("its lines cannot be written: {error}"),
         };
-        Err(cut(&why, self.file.as_deref(), sink.is_begun))
+        Err(truncated_export_error(&why, self.file.as_deref(), sink.has_cursor))
     }
 }
 
-impl Sink {
+impl ExportSink {
     fn new(out: Box<dyn Write>) -> Self {
-        let (part, mark) = (Vec::new(), Vec::new());
-        Self { out, skip: 0, lines: 0, keys: 0, part, mark, is_begun: false }
+        let (partial_line, last_marker) = (Vec::new(), Vec::new());
+        Self { out, skip_lines: 0, lines: 0, keys: 0, partial_line, last_marker, has_cursor: false }
     }
 
-    fn take(&mut self, piece: &[u8]) -> io::Result<()> {
+    fn write_chunk(&mut self, piece: &[u8]) -> io::Result<()> {
         for part in piece.split_inclusive(|byte| *byte == b'\n') {
-            if self.skip <= self.lines {
+            if self.skip_lines <= self.lines {
                 self.out.write_all(part)?;
             }
-            self.part.extend_from_slice(part);
+            self.partial_line.extend_from_slice(part);
             if part.ends_with(b"\n") {
-                let line = std::mem::take(&mut self.part);
+                let line = std::mem::take(&mut self.partial_line);
                 self.lines += 1;
-                if is_key(&line) || is_more(&line) {
-                    self.keys += u64::from(is_key(&line));
-                    self.mark.clear();
+                if is_first_line_of_key(&line) || is_continuation_line(&line) {
+                    self.keys += u64::from(is_first_line_of_key(&line));
+                    self.last_marker.clear();
                 } else {
-                    self.is_begun |= line.starts_with(b"{\"cursor");
-                    self.mark = line;
+                    self.has_cursor |= line.starts_with(b"{\"cursor");
+                    self.last_marker = line;
                 }
             }
         }
         Ok(())
     }
 
-    /// Returns how many keys there are, if the last line says that there are no more.
-    fn end(&self) -> Option<u64> {
-        serde_json::from_slice::<Line>(&self.mark).ok()?.end.map(|end| end.keys)
+    fn key_count_if_complete(&self) -> Option<u64> {
+        serde_json::from_slice::<Line>(&self.last_marker).ok()?.end.map(|end| end.keys)
     }
 }
 
-/// Whether a line of an export is a key's, and the first of it.
-pub(super) fn is_key(line: &[u8]) -> bool {
-    line.starts_with(b"{\"key") && !is_more(line)
+pub(super) fn is_first_line_of_key(line: &[u8]) -> bool {
+    line.starts_with(b"{\"key") && !is_continuation_line(line)
 }
 
 /// Whether it continues the previous key. No string value can end this way.
-pub(super) fn is_more(line: &[u8]) -> bool {
+pub(super) fn is_continuation_line(line: &[u8]) -> bool {
     line.trim_ascii_end().ends_with(b",\"more\":true}")
 }
 
 /// Opens a file to resume an export, truncating it to the last cursor.
-fn reopen(path: &Path, prefix: &[u8]) -> Result<(File, Begun), CommandError> {
-    let unusable = |error: &io::Error| unwritable(path, error);
-    let mut file =
-        File::options().read(true).write(true).open(path).map_err(|error| unusable(&error))?;
-    let (manifest, begun) = begun(BufReader::new(&file)).map_err(|error| unusable(&error))?;
+fn reopen_for_resume(path: &Path, prefix: &[u8]) -> Result<(File, ExportResumePoint), CliError> {
+    let unusable = |error: &io::Error| write_error(path, error);
+    let mut file = File::options().read(true).write(true).open(path).map_err(|error| unusable(&error))?;
+    let (manifest, begun) = find_resume_point(BufReader::new(&file)).map_err(|error| unusable(&error))?;
     let name = path.display();
     let Some((manifest, begun)) = manifest.zip(begun) else {
-        return Err(CommandError::usage(
+        return Err(CliError::usage(
             format!("{name} has no cursor to resume from"),
             format!("remove it, and export again with -f {name}"),
         ));
     };
     if manifest.prefix64.unwrap_or_default() != to_key64(prefix) {
-        return Err(CommandError::usage(
-            format!("{name} was started with another prefix"),
-            "use the same prefix",
-        ));
+        return Err(CliError::usage(format!("{name} was started with another prefix"), "use the same prefix"));
     }
-    if let Begun::At { bytes, .. } = &begun {
+    if let ExportResumePoint::At { bytes, .. } = &begun {
         file.set_len(*bytes).map_err(|error| unusable(&error))?;
         file.seek(SeekFrom::End(0)).map_err(|error| unusable(&error))?;
     }
     Ok((file, begun))
 }
 
-/// Returns how far an export has come.
-fn begun(mut file: impl BufRead) -> io::Result<(Option<Manifest>, Option<Begun>)> {
+fn find_resume_point(mut file: impl BufRead) -> io::Result<(Option<Manifest>, Option<ExportResumePoint>)> {
     let (mut manifest, mut begun, mut bytes) = (None, None, 0);
     let mut line = Vec::new();
     loop {
@@ -231,46 +218,45 @@ fn begun(mut file: impl BufRead) -> io::Result<(Option<Manifest>, Option<Begun>)
             return Ok((manifest, begun));
         }
         bytes += read as u64;
-        if is_key(&line) {
+        if is_first_line_of_key(&line) {
             continue;
         }
         let Ok(mark) = serde_json::from_slice::<Line>(&line) else { continue };
         manifest = manifest.or(mark.export);
         if let Some(cursor) = mark.cursor {
             let keys = cursor.split('.').next().and_then(|keys| keys.parse().ok());
-            begun = Some(Begun::At { bytes, cursor, keys: keys.unwrap_or_default() });
+            begun = Some(ExportResumePoint::At { bytes, cursor, keys: keys.unwrap_or_default() });
         }
         if let Some(end) = mark.end {
-            begun = Some(Begun::Whole(end.keys));
+            begun = Some(ExportResumePoint::Complete(end.keys));
         }
     }
 }
 
-fn exported(keys: u64, file: Option<PathBuf>, staleness_ms: Option<u64>) -> Output {
-    Output::Data(Data::Exported { keys, file, staleness_ms })
+fn export_summary(keys: u64, file: Option<PathBuf>, staleness_ms: Option<u64>) -> CliOutput {
+    CliOutput::Keys(KeyCommandOutput::Exported { keys, file, staleness_ms })
 }
 
-fn check_absent(path: &Path) -> Result<(), CommandError> {
+fn check_file_absent(path: &Path) -> Result<(), CliError> {
     match path.symlink_metadata() {
-        Ok(_there) => Err(unwritable(path, &io::ErrorKind::AlreadyExists.into())),
+        Ok(_there) => Err(write_error(path, &io::ErrorKind::AlreadyExists.into())),
         Err(_not_there) => Ok(()),
     }
 }
 
-fn create(path: &Path) -> Result<File, CommandError> {
-    File::create_new(path).map_err(|error| unwritable(path, &error))
+fn create_output_file(path: &Path) -> Result<File, CliError> {
+    File::create_new(path).map_err(|error| write_error(path, &error))
 }
 
-fn unwritable(path: &Path, error: &io::Error) -> CommandError {
+fn write_error(path: &Path, error: &io::Error) -> CliError {
     let name = path.display();
     let (what, advice) = if error.kind() == io::ErrorKind::AlreadyExists {
-        let advice =
-            "choose another file, or remove this one; --resume continues an interrupted export";
+        let advice = "choose another file, or remove this one; --resume continues an interrupted export";
         (format!("{name} exists already"), advice)
     } else {
         (format!("{name} cannot be used: {error}"), "choose a writable file")
     };
-    CommandError::usage(what, advice)
+    CliError::usage(what, advice)
 }
 
 /// Whether the pipe was closed, as by `head`.
@@ -279,7 +265,7 @@ fn is_broken_pipe(error: &io::Error) -> bool {
 }
 
 /// Reports a truncated export, and removes a file that cannot be resumed.
-fn cut(why: &str, file: Option<&Path>, is_begun: bool) -> CommandError {
+fn truncated_export_error(why: &str, file: Option<&Path>, is_begun: bool) -> CliError {
     let what = format!("the export was interrupted: {why}");
     match file {
         Some(file) if !is_begun => {
@@ -288,15 +274,15 @@ fn cut(why: &str, file: Option<&Path>, is_begun: bool) -> CommandError {
                 Ok(()) => (format!("{name} was removed"), "repeat the command".to_owned()),
                 Err(error) => (format!("{name} is unusable: {error}"), format!("remove {name}")),
             };
-            CommandError::Cut { what, state, advice }
+            CliError::TruncatedExport { what, state, advice }
         }
         Some(file) => {
             let state = format!("the partial export is kept in {}", file.display());
-            CommandError::Cut { what, state, advice: "repeat the command with --resume".to_owned() }
+            CliError::TruncatedExport { what, state, advice: "repeat the command with --resume".to_owned() }
         }
         None => {
             let advice = "export again; with -f FILE it can be resumed".to_owned();
-            CommandError::Cut { what, state: "the partial export is kept".to_owned(), advice }
+            CliError::TruncatedExport { what, state: "the partial export is kept".to_owned(), advice }
         }
     }
 }
@@ -309,31 +295,30 @@ mod tests {
 
     const MANIFEST: &str = "{\"export\":{\"format\":1,\"cluster\":\"c\",\"prefix64\":\"YQ\"}}\n";
 
-    fn begun_of(text: &str) -> (Option<Manifest>, Option<Begun>) {
-        begun(text.as_bytes()).expect("memory can be read")
+    fn resume_point_of(text: &str) -> (Option<Manifest>, Option<ExportResumePoint>) {
+        find_resume_point(text.as_bytes()).expect("memory can be read")
     }
 
     #[test]
     fn export_resumes_after_its_last_complete_cursor() {
         let page = "{\"key\":\"a\",\"value\":\"1\"}\n{\"cursor\":\"1.AQ\"}\n";
         let bytes = (MANIFEST.len() + page.len()) as u64;
-        let at = Begun::At { bytes, cursor: "1.AQ".to_owned(), keys: 1 };
-        for torn in ["", "{\"key\":\"b\",\"va", "{\"key\":\"b\",\"value\":\"\"}\n{\"cursor\":\"2.A"]
-        {
-            let (manifest, begun) = begun_of(&format!("{MANIFEST}{page}{torn}"));
+        let at = ExportResumePoint::At { bytes, cursor: "1.AQ".to_owned(), keys: 1 };
+        for torn in ["", "{\"key\":\"b\",\"va", "{\"key\":\"b\",\"value\":\"\"}\n{\"cursor\":\"2.A"] {
+            let (manifest, begun) = resume_point_of(&format!("{MANIFEST}{page}{torn}"));
             assert_eq!(begun.as_ref(), Some(&at), "{torn}");
             assert_eq!(manifest.and_then(|it| it.prefix64).as_deref(), Some("YQ"));
         }
         let whole = format!("{MANIFEST}{page}{{\"end\":{{\"keys\":1}}}}\n");
-        assert_eq!(begun_of(&whole).1, Some(Begun::Whole(1)));
-        assert_eq!(begun_of(MANIFEST).1, None);
-        assert_eq!(begun_of("nothing of ours\n").0, None);
+        assert_eq!(resume_point_of(&whole).1, Some(ExportResumePoint::Complete(1)));
+        assert_eq!(resume_point_of(MANIFEST).1, None);
+        assert_eq!(resume_point_of("nothing of ours\n").0, None);
     }
 
     #[derive(Clone, Default)]
-    struct Memory(Arc<Mutex<Vec<u8>>>);
+    struct SharedBufferWriter(Arc<Mutex<Vec<u8>>>);
 
-    impl Write for Memory {
+    impl Write for SharedBufferWriter {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().expect("no panic").write(bytes)
         }
@@ -345,22 +330,21 @@ mod tests {
 
     #[test]
     fn sink_writes_chunks_and_skips_a_second_manifest() {
-        let memory = Memory::default();
-        let mut sink = Sink { skip: 1, keys: 5, ..Sink::new(Box::new(memory.clone())) };
-        let text =
-            format!("{MANIFEST}{{\"key\":\"b\",\"value\":\"2\"}}\n{{\"end\":{{\"keys\":6}}}}\n");
+        let memory = SharedBufferWriter::default();
+        let mut sink = ExportSink { skip_lines: 1, keys: 5, ..ExportSink::new(Box::new(memory.clone())) };
+        let text = format!("{MANIFEST}{{\"key\":\"b\",\"value\":\"2\"}}\n{{\"end\":{{\"keys\":6}}}}\n");
         for piece in text.as_bytes().chunks(7) {
-            assert_eq!(sink.end(), None, "not before the end mark");
-            sink.take(piece).expect("memory can be written");
+            assert_eq!(sink.key_count_if_complete(), None, "not before the end mark");
+            sink.write_chunk(piece).expect("memory can be written");
         }
-        assert_eq!((sink.keys, sink.end()), (6, Some(6)));
+        assert_eq!((sink.keys, sink.key_count_if_complete()), (6, Some(6)));
         let written = memory.0.lock().expect("no panic").clone();
         assert_eq!(written, &text.as_bytes()[MANIFEST.len()..]);
     }
 
     #[test]
-    fn the_bar_can_be_drawn() {
-        progress_bar(BAR_OF_KEYS, false).finish_and_clear();
-        assert!(progress_bar(BAR_OF_KEYS, true).is_hidden());
+    fn progress_bar_template_is_valid() {
+        progress_bar(KEY_PROGRESS_TEMPLATE, false).finish_and_clear();
+        assert!(progress_bar(KEY_PROGRESS_TEMPLATE, true).is_hidden());
     }
 }

@@ -3,17 +3,17 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::args::timeout;
-use super::error::CommandError;
-use super::stderr::say;
+use super::args::parse_timeout;
+use super::error::CliError;
+use super::stderr::print_stderr;
 use crate::client::tls::{CA_ENV, CERT_ENV, Tls};
 use crate::client::token::{TOKEN_FILE_ENV, Token};
 use crate::client::{Client, ENDPOINTS_DEFAULT};
-use crate::output::style::Format;
+use crate::output::style::OutputFormat;
 
 /// What every command of the client takes.
 #[derive(Clone, Debug, clap::Args)]
-pub struct Globals {
+pub struct GlobalOptions {
     /// Node to connect to; repeat for failover
     #[arg(
         long = "endpoint",
@@ -43,10 +43,10 @@ pub struct Globals {
 
     /// Output format
     #[arg(short, long, value_name = "FORMAT", global = true, default_value = "table")]
-    pub output: Format,
+    pub output: OutputFormat,
 
     /// Request timeout, such as 500ms or 10s; at most 30s
-    #[arg(long, value_name = "DURATION", global = true, value_parser = timeout)]
+    #[arg(long, value_name = "DURATION", global = true, value_parser = parse_timeout)]
     pub timeout: Option<Duration>,
 
     /// Print only results and errors
@@ -58,27 +58,25 @@ pub struct Globals {
     pub no_color: bool,
 }
 
-impl Globals {
-    /// Returns the client that they describe.
-    pub fn client(&self) -> Result<Client, CommandError> {
-        let mut client = self.connector()?;
+impl GlobalOptions {
+    pub fn build_client(&self) -> Result<Client, CliError> {
+        let mut client = self.build_base_client()?;
         if let Some(path) = &self.token_file {
             client = client.with_token(Token::read(path)?);
         }
         if self.show_curl {
-            client = client.showing_curl(self.token_file.clone(), say);
+            client = client.showing_curl(self.token_file.clone(), print_stderr);
         }
         Ok(client)
     }
 
-    fn connector(&self) -> Result<Client, CommandError> {
+    fn build_base_client(&self) -> Result<Client, CliError> {
         let (ca, cert) = (self.ca.as_deref(), self.cert.as_deref());
         if ca.or(cert).is_none() {
             return Ok(Client::new(&self.endpoints, self.timeout)?);
         }
         // With TLS options, the default endpoints use TLS too.
-        let usual =
-            ENDPOINTS_DEFAULT.map(|endpoint| endpoint.trim_start_matches("http://").to_owned());
+        let usual = ENDPOINTS_DEFAULT.map(|endpoint| endpoint.trim_start_matches("http://").to_owned());
         let is_usual = self.endpoints == ENDPOINTS_DEFAULT;
         let endpoints = if is_usual { &usual[..] } else { &self.endpoints };
         Ok(Client::encrypted(endpoints, self.timeout, Tls::read(ca, cert)?)?)

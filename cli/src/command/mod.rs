@@ -1,14 +1,14 @@
-//! The CLI commands: each turns its arguments into an [`Output`], or an error with an exit code.
+//! The CLI commands: each turns its arguments into an [`CliOutput`], or an error with an exit code.
 
 use std::io::Write;
 use std::process::ExitCode;
 
-pub use self::error::CommandError;
-pub use self::globals::Globals;
-use self::stderr::say;
+pub use self::error::CliError;
+pub use self::globals::GlobalOptions;
+use self::stderr::print_stderr;
 use crate::exit::Exit;
-use crate::output::Output;
-use crate::output::style::Style;
+use crate::output::CliOutput;
+use crate::output::style::TerminalStyle;
 
 mod advice;
 mod args;
@@ -41,91 +41,90 @@ Examples:
 
 /// The commands that talk to a cluster.
 #[derive(Clone, Debug, clap::Subcommand)]
-pub enum Command {
+pub enum CliCommand {
     /// Bootstrap or inspect a cluster
     #[command(subcommand, long_about = cluster::HELP)]
-    Cluster(cluster::Cluster),
+    Cluster(cluster::ClusterSubcommand),
     /// List, add, remove, replace and drain nodes
     #[command(subcommand, long_about = node::HELP)]
-    Node(node::Node),
+    Node(node::NodeSubcommand),
     /// Pause and resume replica moves
     #[command(subcommand, long_about = node::PLACEMENT_HELP)]
-    Placement(node::Placement),
+    Placement(node::PlacementSubcommand),
     /// Show cache statistics
     #[command(subcommand, long_about = cache::HELP)]
-    Cache(cache::Cache),
+    Cache(cache::CacheSubcommand),
     /// Set a quota, eviction policy and TTL per key prefix
     #[command(subcommand, long_about = cache::NAMESPACE_HELP)]
-    Namespace(cache::Namespace),
+    Namespace(cache::NamespaceSubcommand),
     /// Inspect shards, transfer leadership, take snapshots
     #[command(subcommand, long_about = shard::HELP)]
-    Shard(shard::Shard),
+    Shard(shard::ShardSubcommand),
     /// Manage roles
     #[command(subcommand, long_about = users::ROLE_HELP)]
-    Role(users::Role),
+    Role(users::RoleSubcommand),
     /// Manage users
     #[command(subcommand, long_about = users::USER_HELP)]
-    User(users::User),
+    User(users::UserSubcommand),
     /// Create and revoke user tokens
     #[command(subcommand, long_about = users::TOKEN_HELP)]
-    Token(users::Token),
+    Token(users::TokenSubcommand),
     /// Read a key
     #[command(long_about = read::GET_HELP)]
-    Get(read::Get),
+    Get(read::GetCliArgs),
     /// Store a value under a key
     #[command(long_about = write::PUT_HELP)]
-    Put(write::Put),
+    Put(write::PutCliArgs),
     /// Delete keys
     #[command(long_about = write::DEL_HELP)]
-    Del(write::Del),
+    Del(write::DelCliArgs),
     /// List keys in order
     #[command(long_about = read::LIST_HELP)]
-    List(read::List),
+    List(read::ListKeysCliArgs),
     /// Stream key changes
     #[command(long_about = read::WATCH_HELP)]
-    Watch(read::Watch),
+    Watch(read::WatchCliArgs),
     /// Show the largest or most used keys
     #[command(long_about = cache::KEYS_HELP)]
-    Keys(cache::Keys),
+    Keys(cache::TopKeysCliArgs),
     /// Read multiple keys
     #[command(long_about = read::MGET_HELP)]
-    Mget(read::Mget),
+    Mget(read::MgetCliArgs),
     /// Increment a counter
     #[command(long_about = write::INCR_HELP)]
-    Incr(write::Incr),
+    Incr(write::IncrCliArgs),
     /// Run an atomic multi-key transaction
     #[command(long_about = batch::TXN_HELP)]
-    Txn(batch::Txn),
+    Txn(batch::TxnCliArgs),
     /// Run multiple independent operations
     #[command(long_about = batch::BATCH_HELP)]
-    Batch(batch::Batch),
+    Batch(batch::BatchCliArgs),
     /// Run any Redis data command
     #[command(name = "do", long_about = batch::DO_HELP)]
-    Do(batch::Do),
+    Do(batch::DoCliArgs),
     /// Export keys as JSON lines
     #[command(long_about = export::HELP)]
-    Export(export::Export),
+    Export(export::ExportCliArgs),
     /// Import an export, or a list of keys and values
     #[command(long_about = import::HELP)]
-    Import(import::Import),
+    Import(import::ImportCliArgs),
     /// Print the client version, and a node's if one is reachable
     #[command(long_about = VERSION_HELP)]
     Version,
 }
 
-impl Command {
-    /// Executes the command, prints its result, and returns the exit code.
-    pub fn run(self, globals: &Globals) -> ExitCode {
+impl CliCommand {
+    pub fn run(self, globals: &GlobalOptions) -> ExitCode {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.expect("this machine can make an event queue and a timer");
-        let output = runtime.block_on(self.output(globals));
+        let output = runtime.block_on(self.execute(globals));
         // Do not wait for the DNS lookup of a node that was not needed.
         runtime.shutdown_background();
-        end(output, globals)
+        report_result(output, globals)
     }
 
-    async fn output(self, globals: &Globals) -> Result<Output, CommandError> {
-        let client = globals.client()?;
+    async fn execute(self, globals: &GlobalOptions) -> Result<CliOutput, CliError> {
+        let client = globals.build_client()?;
         match self {
             Self::Cluster(command) => command.run(&client, globals.quiet).await,
             Self::Node(command) => command.run(&client, globals.quiet).await,
@@ -152,37 +151,36 @@ impl Command {
             Self::Version => {
                 // That no node answers is no failure: this program has a version anyway.
                 let node = client.version().await.map(|node| node.version).ok();
-                Ok(Output::Version { program: env!("CARGO_PKG_VERSION").to_owned(), node })
+                Ok(CliOutput::Version { program: env!("CARGO_PKG_VERSION").to_owned(), node })
             }
         }
     }
 }
 
-/// Prints the result of a command, and returns the exit code.
-pub fn end(result: Result<Output, CommandError>, globals: &Globals) -> ExitCode {
+pub fn report_result(result: Result<CliOutput, CliError>, globals: &GlobalOptions) -> ExitCode {
     let exit = match result {
-        Ok(output) => print(&output, globals),
+        Ok(output) => print_output(&output, globals),
         Err(error) => {
-            say(&error.to_text());
-            error.exit()
+            print_stderr(&error.to_text());
+            error.exit_code()
         }
     };
     exit.into()
 }
 
-fn print(output: &Output, globals: &Globals) -> Exit {
+fn print_output(output: &CliOutput, globals: &GlobalOptions) -> Exit {
     let mut stdout = std::io::stdout().lock();
-    let style = Style::of_stdout(globals.no_color);
+    let style = TerminalStyle::for_stdout(globals.no_color);
     let written = output.write(globals.output, style, &mut stdout).and_then(|()| stdout.flush());
-    if let Some(talk) = output.remarks().filter(|_| !globals.quiet) {
-        say(&talk);
+    if let Some(talk) = output.stderr_message().filter(|_| !globals.quiet) {
+        print_stderr(&talk);
     }
     match written {
-        Ok(()) => output.exit(),
+        Ok(()) => output.exit_code(),
         // The pipe was closed, as by `head`.
-        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => output.exit(),
+        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => output.exit_code(),
         Err(error) => {
-            say(&format!("error: the result cannot be printed: {error}"));
+            print_stderr(&format!("error: the result cannot be printed: {error}"));
             Exit::Unexpected
         }
     }

@@ -1,11 +1,11 @@
 //! `steadfast node` and `steadfast placement`
 
-use super::args::node_id;
-use super::change::{ChangeOptions, ConfirmOptions};
-use super::error::CommandError;
+use super::args::parse_node_id;
+use super::change::{ConfirmationFlags, MembershipChangeFlags};
+use super::error::CliError;
 use crate::client::Client;
 use crate::client::membership::Change;
-use crate::output::Output;
+use crate::output::CliOutput;
 
 pub(super) const HELP: &str = "\
 Lists, adds, removes, replaces and drains nodes while the cluster stays online.
@@ -88,7 +88,7 @@ Examples:
 Needs no confirmation. Leadership moves back within seconds, one shard at a time.";
 
 #[derive(Clone, Debug, clap::Subcommand)]
-pub enum Node {
+pub enum NodeSubcommand {
     /// List the nodes: zone, replicas, lag, disk, version, last contact
     #[command(long_about = LIST_HELP)]
     List,
@@ -99,7 +99,7 @@ pub enum Node {
         #[arg(value_name = "PEER_HOST:PORT")]
         peer: String,
         #[command(flatten)]
-        options: ChangeOptions,
+        options: MembershipChangeFlags,
     },
     /// Move a node's replicas away and remove it
     #[command(long_about = REMOVE_HELP)]
@@ -108,13 +108,13 @@ pub enum Node {
     #[command(long_about = REPLACE_HELP)]
     Replace {
         /// ID of the node to replace
-        #[arg(value_name = "ID", value_parser = node_id)]
+        #[arg(value_name = "ID", value_parser = parse_node_id)]
         node: u32,
         /// The new node's peer address, as in its --advertise-peer
         #[arg(long = "with", value_name = "PEER_HOST:PORT")]
         peer: String,
         #[command(flatten)]
-        options: ChangeOptions,
+        options: MembershipChangeFlags,
     },
     /// Move leadership off a node and give it no new replicas, for maintenance
     #[command(long_about = DRAIN_HELP)]
@@ -127,33 +127,33 @@ pub enum Node {
 #[derive(Clone, Debug, clap::Args)]
 pub struct NodeChangeArgs {
     /// Node ID
-    #[arg(value_name = "ID", value_parser = node_id)]
+    #[arg(value_name = "ID", value_parser = parse_node_id)]
     node: u32,
     #[command(flatten)]
-    options: ChangeOptions,
+    options: MembershipChangeFlags,
 }
 
-impl Node {
-    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<Output, CommandError> {
+impl NodeSubcommand {
+    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliOutput, CliError> {
         let (change, options) = match self {
-            Self::List => return list(client).await,
+            Self::List => return list_nodes(client).await,
             Self::Add { peer, options } => (Change::Add { peer }, options),
             Self::Remove(NodeChangeArgs { node, options }) => (Change::Remove { node }, options),
             Self::Replace { node, peer, options } => (Change::Replace { node, peer }, options),
             Self::Drain(NodeChangeArgs { node, options }) => (Change::Drain { node }, options),
             Self::Undrain(NodeChangeArgs { node, options }) => (Change::Undrain { node }, options),
         };
-        options.carry_out(change, client, quiet).await
+        options.plan_and_execute(change, client, quiet).await
     }
 }
 
-async fn list(client: &Client) -> Result<Output, CommandError> {
+async fn list_nodes(client: &Client) -> Result<CliOutput, CliError> {
     let view = client.nodes().await?;
     if view.cluster.is_none() {
         let headline = "the responding node belongs to no cluster yet".to_owned();
-        return Err(CommandError::Unseen { headline });
+        return Err(CliError::NoShardsReported { headline });
     }
-    Ok(Output::Nodes(view))
+    Ok(CliOutput::Nodes(view))
 }
 
 pub(super) const PLACEMENT_HELP: &str = "\
@@ -166,35 +166,35 @@ Examples:
 While paused, added nodes get no replicas and removed nodes do not leave. Leader changes and
 requests are unaffected.";
 
-const PAUSE: &str = "\
+const PAUSE_HELP: &str = "\
 Pauses replica moves. Moves in progress still finish.
 
 Examples:
   steadfast placement pause
   steadfast placement pause --reason backups";
 
-const RESUME: &str = "\
+const RESUME_HELP: &str = "\
 Resumes replica moves.
 
 Examples:
   steadfast placement resume";
 
 #[derive(Clone, Debug, clap::Subcommand)]
-pub enum Placement {
+pub enum PlacementSubcommand {
     /// Pause replica moves
-    #[command(long_about = PAUSE)]
-    Pause(ConfirmOptions),
+    #[command(long_about = PAUSE_HELP)]
+    Pause(ConfirmationFlags),
     /// Resume replica moves
-    #[command(long_about = RESUME)]
-    Resume(ConfirmOptions),
+    #[command(long_about = RESUME_HELP)]
+    Resume(ConfirmationFlags),
 }
 
-impl Placement {
-    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<Output, CommandError> {
+impl PlacementSubcommand {
+    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliOutput, CliError> {
         let (change, ask) = match self {
             Self::Pause(ask) => (Change::Pause, ask),
             Self::Resume(ask) => (Change::Resume, ask),
         };
-        ChangeOptions { ask, wait: false }.carry_out(change, client, quiet).await
+        MembershipChangeFlags { ask, wait: false }.plan_and_execute(change, client, quiet).await
     }
 }

@@ -6,20 +6,19 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::pin::pin;
 use std::time::Duration;
 
-use super::args::{etag, key_bytes, staleness_ms, timeout};
-use super::error::CommandError;
-use super::globals::Globals;
-use super::stderr::say;
+use super::args::{parse_etag, parse_key, parse_staleness_ms, parse_timeout};
+use super::error::CliError;
+use super::globals::GlobalOptions;
+use super::stderr::print_stderr;
 use crate::api::list::{ListAnswer, PAGE_MAX};
 use crate::api::watch::{WatchEvent, WatchEventKind};
 use crate::client::Client;
 use crate::client::kv::Consistency;
 use crate::client::list::Listing;
-use crate::output::data::Data;
-use crate::output::style::Format;
-use crate::output::{Output, visible};
+use crate::output::data::KeyCommandOutput;
+use crate::output::style::OutputFormat;
+use crate::output::{CliOutput, escape};
 
-/// How long to wait for a change by default.
 const WAIT_DEFAULT: Duration = Duration::from_secs(30);
 
 pub(super) const GET_HELP: &str = "\
@@ -37,12 +36,12 @@ Examples:
 Exits with 3 if the key does not exist, and 8 if the wait times out.";
 
 #[derive(Clone, Debug, clap::Args)]
-pub struct Get {
+pub struct GetCliArgs {
     /// The key: 1 to 1024 arbitrary bytes
     key: OsString,
 
     #[command(flatten)]
-    reading: Reading,
+    reading: ConsistencyFlags,
 
     /// Minimum shard revision of a stale read: `applied` from an earlier response
     #[arg(long, value_name = "COUNT")]
@@ -53,29 +52,29 @@ pub struct Get {
     meta: bool,
 
     /// Wait until the key's version differs from this one, or the key is gone
-    #[arg(long, value_name = "ETAG", value_parser = etag)]
+    #[arg(long, value_name = "ETAG", value_parser = parse_etag)]
     if_changed: Option<String>,
 
     /// Wait this long for the key to exist, or for --if-changed; 30s is the maximum and its default
-    #[arg(long, value_name = "DURATION", value_parser = timeout)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
     wait: Option<Duration>,
 }
 
 /// What a read asks for.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub(super) struct Reading {
+pub(super) struct ConsistencyFlags {
     /// Consistency level
     #[arg(long, value_name = "LEVEL", default_value = "linearizable")]
-    consistency: Promise,
+    consistency: ConsistencyLevelArg,
 
     /// Maximum staleness of a stale read, such as 500ms
-    #[arg(long, value_name = "DURATION", value_parser = staleness_ms)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_staleness_ms)]
     max_staleness: Option<u64>,
 }
 
 /// What a read promises.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Promise {
+enum ConsistencyLevelArg {
     /// Reflects every write acknowledged before the read began
     Linearizable,
     /// The same, using the leader's lease; assumes bounded clock drift
@@ -84,51 +83,46 @@ enum Promise {
     Stale,
 }
 
-impl Reading {
-    pub(super) fn level(self, min_revision: Option<u64>) -> Result<Consistency, CommandError> {
+impl ConsistencyFlags {
+    pub(super) fn to_consistency(self, min_revision: Option<u64>) -> Result<Consistency, CliError> {
         let Self { consistency, max_staleness } = self;
         let is_bounded = max_staleness.is_some() || min_revision.is_some();
         match consistency {
-            Promise::Stale => {
-                Ok(Consistency::Stale { max_staleness_ms: max_staleness, min_revision })
-            }
-            Promise::Linearizable | Promise::Lease if is_bounded => Err(CommandError::usage(
+            ConsistencyLevelArg::Stale => Ok(Consistency::Stale { max_staleness_ms: max_staleness, min_revision }),
+            ConsistencyLevelArg::Linearizable | ConsistencyLevelArg::Lease if is_bounded => Err(CliError::usage(
                 "--max-staleness and --min-revision apply only to stale reads",
                 "steadfast get KEY --consistency stale --max-staleness 500ms",
             )),
-            Promise::Linearizable => Ok(Consistency::Linearizable),
-            Promise::Lease => Ok(Consistency::Lease),
+            ConsistencyLevelArg::Linearizable => Ok(Consistency::Linearizable),
+            ConsistencyLevelArg::Lease => Ok(Consistency::Lease),
         }
     }
 }
 
-impl Get {
-    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
-        let level = self.reading.level(self.min_revision)?;
-        let key = key_bytes(self.key)?;
+impl GetCliArgs {
+    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
+        let level = self.reading.to_consistency(self.min_revision)?;
+        let key = parse_key(self.key)?;
         let waits = self.wait.is_some() || self.if_changed.is_some();
         if waits && level != Consistency::Linearizable {
-            return Err(CommandError::usage(
-                "only a linearizable read can wait",
-                "steadfast get KEY --wait 30s",
-            ));
+            return Err(CliError::usage("only a linearizable read can wait", "steadfast get KEY --wait 30s"));
         }
         let read = match (self.if_changed, self.wait) {
             (Some(etag), wait) => {
                 let waited = wait.unwrap_or(WAIT_DEFAULT);
                 let changed = client.get_changed(&key, &etag, waited).await?;
-                changed.ok_or(CommandError::Unchanged { etag, waited })?
+                changed.ok_or(CliError::Unchanged { etag, waited })?
             }
             (None, Some(waited)) => {
                 let read = client.get_appeared(&key, waited).await?;
                 if read.found.is_none() {
-                    return Err(CommandError::NotAppeared { waited });
+                    return Err(CliError::NotAppeared { waited });
                 }
                 read
             }
             (None, None) => client.get(&key, level).await?,
         };
-        Ok(Output::Read { key, read, meta: self.meta })
+        Ok(CliOutput::Read { key, read, meta: self.meta })
     }
 }
 
@@ -144,21 +138,21 @@ Keys are read independently, not as a snapshot. Exits with 3 if any key does not
 could not be read.";
 
 #[derive(Clone, Debug, clap::Args)]
-pub struct Mget {
+pub struct MgetCliArgs {
     /// The keys
     #[arg(required = true, value_name = "KEY")]
     keys: Vec<OsString>,
 
     #[command(flatten)]
-    reading: Reading,
+    reading: ConsistencyFlags,
 }
 
-impl Mget {
-    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
-        let level = self.reading.level(None)?;
-        let keys = self.keys.into_iter().map(key_bytes).collect::<Result<Vec<_>, _>>()?;
+impl MgetCliArgs {
+    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
+        let level = self.reading.to_consistency(None)?;
+        let keys = self.keys.into_iter().map(parse_key).collect::<Result<Vec<_>, _>>()?;
         let answer = client.mget(&keys, level).await?;
-        Ok(Output::Data(Data::Many { keys, answer }))
+        Ok(CliOutput::Keys(KeyCommandOutput::MultiGet { keys, answer }))
     }
 }
 
@@ -174,7 +168,7 @@ Examples:
 Each page of 1000 keys is read separately. A key that exists throughout is listed exactly once.";
 
 #[derive(Clone, Debug, clap::Args)]
-pub struct List {
+pub struct ListKeysCliArgs {
     /// Key prefix [default: all keys]
     #[arg(default_value = "")]
     prefix: OsString,
@@ -188,20 +182,19 @@ pub struct List {
     values: bool,
 }
 
-impl List {
-    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
+impl ListKeysCliArgs {
+    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
         let (prefix, values) = (self.prefix.into_vec(), self.values);
         let mut all = ListAnswer::default();
         let mut left = self.limit;
         loop {
-            let listing =
-                Listing { prefix: prefix.clone(), values, limit: Some(left.min(PAGE_MAX)) };
+            let listing = Listing { prefix: prefix.clone(), values, limit: Some(left.min(PAGE_MAX)) };
             let page = client.list(&listing, all.cursor.as_deref()).await?;
             left = left.saturating_sub(u32::try_from(page.items.len()).unwrap_or(u32::MAX));
             all.items.extend(page.items);
             (all.cursor, all.shards) = (page.cursor, page.shards);
             if all.cursor.is_none() || left == 0 {
-                return Ok(Output::Data(Data::Listed { answer: all, values }));
+                return Ok(CliOutput::Keys(KeyCommandOutput::Listed { answer: all, values }));
             }
         }
     }
@@ -220,7 +213,7 @@ Fails over to another endpoint if the node fails. Prints a gap if changes are no
 Exits with 6 if no endpoint can serve the watch for a minute.";
 
 #[derive(Clone, Debug, clap::Args)]
-pub struct Watch {
+pub struct WatchCliArgs {
     /// Key prefix [default: all keys]
     #[arg(default_value = "")]
     prefix: OsString,
@@ -234,15 +227,11 @@ pub struct Watch {
     count: Option<u64>,
 }
 
-impl Watch {
-    pub(super) async fn run(
-        self,
-        client: &Client,
-        globals: &Globals,
-    ) -> Result<Output, CommandError> {
+impl WatchCliArgs {
+    pub(super) async fn run(self, client: &Client, globals: &GlobalOptions) -> Result<CliOutput, CliError> {
         let mut watch = client.watch(self.prefix.as_bytes(), self.after.as_deref()).await?;
         if !globals.quiet {
-            say(&format!("watching after {}", watch.position()));
+            print_stderr(&format!("watching after {}", watch.position()));
         }
         let mut interrupted = pin!(tokio::signal::ctrl_c());
         for _ in 0..self.count.unwrap_or(u64::MAX) {
@@ -252,52 +241,52 @@ impl Watch {
                 _signal = &mut interrupted => break,
                 event = watch.next() => event,
             };
-            let event = event.inspect_err(|_error| say(&how_to_resume(watch.position())))?;
-            match print(&event, globals.output) {
+            let event = event.inspect_err(|_error| print_stderr(&resume_hint(watch.position())))?;
+            match print_watch_event(&event, globals.output) {
                 Ok(()) => {}
                 // The pipe was closed, as by `head`.
-                Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(Output::Streamed),
+                Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(CliOutput::Streamed),
                 Err(error) => {
-                    return Err(CommandError::Cut {
+                    return Err(CliError::TruncatedExport {
                         what: format!("an event cannot be printed: {error}"),
                         state: "all earlier events were printed".to_owned(),
-                        advice: how_to_resume(&before),
+                        advice: resume_hint(&before),
                     });
                 }
             }
         }
         if !globals.quiet {
-            say(&how_to_resume(watch.position()));
+            print_stderr(&resume_hint(watch.position()));
         }
-        Ok(Output::Streamed)
+        Ok(CliOutput::Streamed)
     }
 }
 
-fn how_to_resume(position: &str) -> String {
+fn resume_hint(position: &str) -> String {
     format!("to continue, repeat the command with --after {position}")
 }
 
-fn print(event: &WatchEvent, format: Format) -> io::Result<()> {
+fn print_watch_event(event: &WatchEvent, format: OutputFormat) -> io::Result<()> {
     let (mut out, is_terminal) = (io::stdout().lock(), io::stdout().is_terminal());
     match (format, event.key()) {
-        (Format::Json, _) => {
+        (OutputFormat::Json, _) => {
             let json = serde_json::to_string(event)?;
-            writeln!(visible::JsonLines::new(&mut out, is_terminal), "{json}")?;
+            writeln!(escape::JsonLinesWriter::new(&mut out, is_terminal), "{json}")?;
         }
-        (Format::Table, _) => writeln!(out, "{}", line(event))?,
-        (Format::Raw, Some(key)) if is_terminal => writeln!(out, "{}", visible::line(&key))?,
-        (Format::Raw, Some(key)) => out.write_all(&[&key[..], b"\n"].concat())?,
-        (Format::Raw, None) => say(&line(event)),
+        (OutputFormat::Table, _) => writeln!(out, "{}", format_watch_event(event))?,
+        (OutputFormat::Raw, Some(key)) if is_terminal => writeln!(out, "{}", escape::escape_line(&key))?,
+        (OutputFormat::Raw, Some(key)) => out.write_all(&[&key[..], b"\n"].concat())?,
+        (OutputFormat::Raw, None) => print_stderr(&format_watch_event(event)),
     }
     out.flush()
 }
 
-fn line(event: &WatchEvent) -> String {
+fn format_watch_event(event: &WatchEvent) -> String {
     let kind = format!("{:?}", event.kind).to_lowercase();
     let shard = event.shard.unwrap_or_default();
     if event.kind == WatchEventKind::Gap {
         return format!("{kind:<7}  s{shard}  changes may be missing here; read the keys again");
     }
-    let key = visible::line(&event.key().unwrap_or_default());
+    let key = escape::escape_line(&event.key().unwrap_or_default());
     format!("{kind:<7}  s{shard}  {}  {key}", event.revision.unwrap_or_default().0)
 }

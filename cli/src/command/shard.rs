@@ -1,10 +1,10 @@
 //! `steadfast shard`, and the commands below it.
 
-use super::args::{node_id, shard_id};
-use super::cluster::survey::survey;
-use super::error::CommandError;
+use super::args::{parse_node_id, parse_shard_id};
+use super::cluster::survey::survey_cluster;
+use super::error::CliError;
 use crate::client::Client;
-use crate::output::{Output, report};
+use crate::output::{CliOutput, report};
 
 pub(super) const HELP: &str = "\
 Inspects shards, transfers leadership, and takes snapshots.
@@ -57,7 +57,7 @@ code is 9. No acknowledged write is lost. Leadership may later return to the sha
 leader.";
 
 #[derive(Clone, Debug, clap::Subcommand)]
-pub enum Shard {
+pub enum ShardSubcommand {
     /// List the shards
     #[command(long_about = LIST_HELP)]
     List,
@@ -70,7 +70,7 @@ pub enum Shard {
         #[command(flatten)]
         shard: ShardArg,
         /// ID of the new leader
-        #[arg(long, value_name = "NODE", value_parser = node_id)]
+        #[arg(long, value_name = "NODE", value_parser = parse_node_id)]
         to: u32,
     },
     /// Snapshot a shard now, so that its log can be compacted
@@ -81,33 +81,33 @@ pub enum Shard {
 #[derive(Clone, Debug, clap::Args)]
 pub struct ShardArg {
     /// Shard ID
-    #[arg(value_name = "ID", value_parser = shard_id)]
+    #[arg(value_name = "ID", value_parser = parse_shard_id)]
     id: u32,
 }
 
-impl Shard {
-    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
+impl ShardSubcommand {
+    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
         Ok(match self {
-            Self::List => Output::Shards(shards(client).await?),
+            Self::List => CliOutput::Shards(fetch_shard_report(client).await?),
             Self::Show(ShardArg { id }) => {
-                let shards = shards(client).await?;
+                let shards = fetch_shard_report(client).await?;
                 let known = shards.iter().map(|shard| format!("s{}", shard.id)).collect();
                 let shard = shards.into_iter().find(|shard| shard.id == id);
-                Output::Shard(shard.ok_or(CommandError::NoSuchShard { shard: id, known })?)
+                CliOutput::Shard(shard.ok_or(CliError::NoSuchShard { shard: id, known })?)
             }
             Self::TransferLeader { shard, to } => {
-                Output::Transferred(client.transfer_leader(shard.id, to).await?)
+                CliOutput::LeaderTransferred(client.transfer_leader(shard.id, to).await?)
             }
-            Self::Snapshot(shard) => Output::Snapshotted(client.snapshot(shard.id).await?),
+            Self::Snapshot(shard) => CliOutput::Snapshotted(client.snapshot(shard.id).await?),
         })
     }
 }
 
-/// Asks the nodes about their shards. No shards is no answer: every cluster has some.
-async fn shards(client: &Client) -> Result<Vec<report::Shard>, CommandError> {
-    let report = survey(client).await?;
+/// Fails if no shard is reported: every cluster has some.
+async fn fetch_shard_report(client: &Client) -> Result<Vec<report::ShardSummary>, CliError> {
+    let report = survey_cluster(client).await?;
     if report.shards.is_empty() {
-        return Err(CommandError::Unseen { headline: report.headline() });
+        return Err(CliError::NoShardsReported { headline: report.headline() });
     }
     Ok(report.shards)
 }

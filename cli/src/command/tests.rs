@@ -4,32 +4,32 @@ use std::time::Duration;
 
 use clap::Parser;
 
-use super::args::{etag, key_bytes};
+use super::args::{parse_etag, parse_key};
 use super::*;
 use crate::api::problem::{Outcome, Problem, Retry};
 use crate::client::{ClientError, ENDPOINTS_DEFAULT};
-use crate::output::style::Format;
+use crate::output::style::OutputFormat;
 
 #[derive(Debug, clap::Parser)]
 struct Typed {
     #[command(flatten)]
-    globals: Globals,
+    globals: GlobalOptions,
     #[command(subcommand)]
-    command: Command,
+    command: CliCommand,
 }
 
-fn typed(words: &str) -> Result<Typed, String> {
+fn parse_command_line(words: &str) -> Result<Typed, String> {
     let words = std::iter::once("steadfast").chain(words.split_whitespace());
     Typed::try_parse_from(words).map_err(|error| error.to_string())
 }
 
 #[test]
-fn the_commands_are_consistent() {
+fn clap_definition_is_valid() {
     <Typed as clap::CommandFactory>::command().debug_assert();
 }
 
 #[test]
-fn every_example_in_the_help_can_be_typed() {
+fn help_examples_parse() {
     let mut seen = 0;
     let mut commands = vec![<Typed as clap::CommandFactory>::command()];
     while let Some(command) = commands.pop() {
@@ -38,7 +38,7 @@ fn every_example_in_the_help_can_be_typed() {
         for line in help.lines().filter_map(|line| line.trim().strip_prefix("steadfast ")) {
             // What follows two spaces is a comment; what follows >, | or & is for the shell.
             let words = line.split("  ").next().and_then(|line| line.split(['>', '|', '&']).next());
-            typed(words.expect("split gives one")).expect(line);
+            parse_command_line(words.expect("split gives one")).expect(line);
             seen += 1;
         }
     }
@@ -46,35 +46,33 @@ fn every_example_in_the_help_can_be_typed() {
 }
 
 #[test]
-fn globals_have_defaults_and_follow_any_command() {
-    let globals = typed("get a").expect("good").globals;
+fn global_options_have_defaults_and_may_follow_any_command() {
+    let globals = parse_command_line("get a").expect("good").globals;
     assert_eq!(globals.endpoints, ENDPOINTS_DEFAULT);
     let words = "get a --endpoint http://a:1 --endpoint http://b:1 -o json --timeout 2s -q";
-    let globals = typed(words).expect("good").globals;
+    let globals = parse_command_line(words).expect("good").globals;
     assert_eq!(globals.endpoints, ["http://a:1", "http://b:1"]);
-    assert_eq!((globals.output, globals.quiet), (Format::Json, true));
+    assert_eq!((globals.output, globals.quiet), (OutputFormat::Json, true));
     assert_eq!(globals.timeout, Some(Duration::from_secs(2)));
 }
 
 #[test]
-fn a_wait_may_be_longer_than_a_request() {
-    typed("cluster wait --for healthy --timeout 10m").expect("ten minutes");
-    assert!(typed("cluster status --timeout 10m").is_err());
+fn wait_duration_may_exceed_the_request_timeout_limit() {
+    parse_command_line("cluster wait --for healthy --timeout 10m").expect("ten minutes");
+    assert!(parse_command_line("cluster status --timeout 10m").is_err());
 }
 
 #[test]
 fn placement_takes_the_options_of_node_changes() {
     for words in ["placement pause --yes", "placement resume -y --dry-run --reason done"] {
-        typed(words).expect(words);
+        parse_command_line(words).expect(words);
     }
 }
 
 #[test]
-fn a_value_may_begin_with_a_dash_if_that_is_meant() {
-    for words in
-        ["put a -", "put a -5", "put a -- --tll=60s", "do INCRBY a -5 -o json", "do SET a -- -x"]
-    {
-        typed(words).expect(words);
+fn dash_prefixed_values_parse_as_values() {
+    for words in ["put a -", "put a -5", "put a -- --tll=60s", "do INCRBY a -5 -o json", "do SET a -- -x"] {
+        parse_command_line(words).expect(words);
     }
 }
 
@@ -139,29 +137,29 @@ fn invalid_arguments_are_rejected() {
         "shard transfer-leader 1 --to me",
         "shard snapshot",
     ] {
-        assert!(typed(words).is_err(), "{words}");
+        assert!(parse_command_line(words).is_err(), "{words}");
     }
 }
 
 #[test]
 fn bad_number_error_names_the_valid_range() {
     for words in ["incr a x", "incr a 9223372036854775808", "incr a --max 1.5"] {
-        let error = typed(words).expect_err(words).to_string();
+        let error = parse_command_line(words).expect_err(words).to_string();
         assert!(error.contains("from -9223372036854775808 to 9223372036854775807"), "{error}");
     }
 }
 
 #[test]
-fn etags_may_lose_their_quotes_to_the_shell() {
-    assert_eq!(etag("7").as_deref(), Ok("\"7\""));
-    assert_eq!(etag("\"7\"").as_deref(), Ok("\"7\""));
+fn etags_parse_with_or_without_quotes() {
+    assert_eq!(parse_etag("7").as_deref(), Ok("\"7\""));
+    assert_eq!(parse_etag("\"7\"").as_deref(), Ok("\"7\""));
     for bad in ["", "\"\"", "\"7", "W/\"7\"", "7\n"] {
-        assert!(etag(bad).is_err(), "{bad:?}");
+        assert!(parse_etag(bad).is_err(), "{bad:?}");
     }
 }
 
 #[test]
-fn errors_say_what_why_what_state_and_what_next() {
+fn errors_state_cause_resulting_state_and_next_step() {
     let problem = Problem {
         code: "outcome-unknown".to_owned(),
         title: "The write may or may not have taken effect".to_owned(),
@@ -173,12 +171,12 @@ fn errors_say_what_why_what_state_and_what_next() {
         leader: None,
         expires_in_ms: None,
     };
-    let error = CommandError::Client(ClientError::Problem {
+    let error = CliError::Client(ClientError::Problem {
         endpoint: "http://a:1".to_owned(),
         headers: Box::default(),
         problem: Box::new(problem),
     });
-    assert_eq!(error.exit(), Exit::OutcomeUnknown);
+    assert_eq!(error.exit_code(), Exit::OutcomeUnknown);
     let expected = "\
 error: The write may or may not have taken effect: the connection to n2 broke before it answered
   state  unknown: it may have taken effect, or still may
@@ -187,8 +185,8 @@ error: The write may or may not have taken effect: the connection to n2 broke be
 }
 
 #[test]
-fn an_empty_key_is_wrong_usage() {
-    let error = key_bytes(OsString::new()).expect_err("no bytes");
-    assert_eq!(error.exit(), Exit::Usage);
-    assert_eq!(key_bytes(OsString::from_vec(vec![0xff])).expect("any bytes"), [0xff]);
+fn empty_key_is_a_usage_error() {
+    let error = parse_key(OsString::new()).expect_err("no bytes");
+    assert_eq!(error.exit_code(), Exit::Usage);
+    assert_eq!(parse_key(OsString::from_vec(vec![0xff])).expect("any bytes"), [0xff]);
 }

@@ -5,14 +5,13 @@ use std::io::{self, BufReader, Cursor, Read};
 /// Bytes of UTF-16 that are read at a time: whole units.
 const BLOCK_BYTES: u64 = 1 << 16;
 
-/// How two bytes become a unit.
-type Unit = fn([u8; 2]) -> u16;
+type Utf16UnitDecoder = fn([u8; 2]) -> u16;
 
-/// Returns `source` as UTF-8, without its mark. What is neither UTF-8 nor UTF-16 passes as it is.
-pub(super) fn decoded<'a>(mut source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+/// Returns `source` as UTF-8, without its BOM. Other encodings than UTF-16 pass through unchanged.
+pub(super) fn utf8_reader<'a>(mut source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let mut head = Vec::new();
     source.by_ref().take(4).read_to_end(&mut head)?;
-    let (mark_bytes, unit): (usize, Option<Unit>) = match head[..] {
+    let (mark_bytes, unit): (usize, Option<Utf16UnitDecoder>) = match head[..] {
         [0xef, 0xbb, 0xbf, ..] => (3, None),
         [0xff, 0xfe, ..] => (2, Some(u16::from_le_bytes)),
         [0xfe, 0xff, ..] => (2, Some(u16::from_be_bytes)),
@@ -26,28 +25,27 @@ pub(super) fn decoded<'a>(mut source: impl Read + 'a) -> io::Result<Box<dyn Read
         None => Box::new(source),
         Some(unit) => {
             let (source, text) = (BufReader::new(source), Cursor::default());
-            Box::new(Utf16 { source, unit, half: None, text })
+            Box::new(Utf16ToUtf8Reader { source, unit, pending_surrogate: None, text })
         }
     })
 }
 
-/// Returns text that is here as a whole.
-pub(super) fn decode(bytes: &[u8]) -> io::Result<Vec<u8>> {
+pub(super) fn decode_to_utf8(bytes: &[u8]) -> io::Result<Vec<u8>> {
     let mut text = Vec::with_capacity(bytes.len());
-    decoded(bytes)?.read_to_end(&mut text)?;
+    utf8_reader(bytes)?.read_to_end(&mut text)?;
     Ok(text)
 }
 
-struct Utf16<R> {
+struct Utf16ToUtf8Reader<R> {
     source: R,
-    unit: Unit,
+    unit: Utf16UnitDecoder,
     /// A high surrogate whose pair is in the next block.
-    half: Option<u16>,
+    pending_surrogate: Option<u16>,
     /// What was decoded and not read yet.
     text: Cursor<Vec<u8>>,
 }
 
-impl<R: Read> Utf16<R> {
+impl<R: Read> Utf16ToUtf8Reader<R> {
     fn refill(&mut self) -> io::Result<()> {
         let broken = || io::Error::new(io::ErrorKind::InvalidData, "it is invalid UTF-16");
         let mut block = Vec::new();
@@ -56,10 +54,10 @@ impl<R: Read> Utf16<R> {
         if !rest.is_empty() {
             return Err(broken());
         }
-        let mut units: Vec<u16> = self.half.take().into_iter().collect();
+        let mut units: Vec<u16> = self.pending_surrogate.take().into_iter().collect();
         units.extend(pairs.iter().map(|pair| (self.unit)(*pair)));
         if block.len() as u64 == BLOCK_BYTES {
-            self.half = units.pop_if(|unit| (0xd800..0xdc00).contains(unit));
+            self.pending_surrogate = units.pop_if(|unit| (0xd800..0xdc00).contains(unit));
         }
         let text: Result<String, _> = char::decode_utf16(units).collect();
         self.text = Cursor::new(text.map_err(|_unpaired| broken())?.into_bytes());
@@ -67,7 +65,7 @@ impl<R: Read> Utf16<R> {
     }
 }
 
-impl<R: Read> Read for Utf16<R> {
+impl<R: Read> Read for Utf16ToUtf8Reader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.text.read(buffer)?;
         if 0 < count || buffer.is_empty() {
@@ -82,12 +80,12 @@ impl<R: Read> Read for Utf16<R> {
 mod tests {
     use super::*;
 
-    fn utf16(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    fn encode_utf16(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
         text.encode_utf16().flat_map(unit).collect()
     }
 
     #[test]
-    fn all_forms_of_a_text_are_the_same() {
+    fn utf8_and_utf16_inputs_decode_alike() {
         // Letters of two units, at odd and at even places, over several blocks.
         let long = format!("{}{{a{}", "\u{1f680}".repeat(70_000), "\u{e9}\u{1f680}".repeat(50_000));
         for text in ["{}", "{\"key\"", "a,\u{e9}\n", &format!("ab{long}"), &format!("abc{long}")] {
@@ -95,22 +93,22 @@ mod tests {
             for bytes in [
                 text.as_bytes().to_vec(),
                 marked.as_bytes().to_vec(),
-                utf16(&marked, u16::to_le_bytes),
-                utf16(&marked, u16::to_be_bytes),
-                utf16(text, u16::to_le_bytes),
-                utf16(text, u16::to_be_bytes),
+                encode_utf16(&marked, u16::to_le_bytes),
+                encode_utf16(&marked, u16::to_be_bytes),
+                encode_utf16(text, u16::to_le_bytes),
+                encode_utf16(text, u16::to_be_bytes),
             ] {
-                assert!(decode(&bytes).expect("it is whole") == text.as_bytes(), "{}", bytes.len());
+                assert!(decode_to_utf8(&bytes).expect("it is whole") == text.as_bytes(), "{}", bytes.len());
             }
         }
-        assert_eq!(decode(b"").expect("nothing"), b"");
-        assert_eq!(decode(b"a\xff").expect("not ours to judge"), b"a\xff");
+        assert_eq!(decode_to_utf8(b"").expect("nothing"), b"");
+        assert_eq!(decode_to_utf8(b"a\xff").expect("not ours to judge"), b"a\xff");
     }
 
     #[test]
-    fn broken_text_is_refused() {
+    fn malformed_utf16_is_refused() {
         for bytes in [&b"\xff\xfea"[..], b"\xff\xfe\x00\xd8", b"\xff\xfe\x00\xdc\x41\x00"] {
-            assert!(decode(bytes).is_err(), "{bytes:?}");
+            assert!(decode_to_utf8(bytes).is_err(), "{bytes:?}");
         }
     }
 }

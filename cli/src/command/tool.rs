@@ -1,7 +1,7 @@
 //! Support for external subcommands: `steadfast NAME ...` runs `steadfast-NAME ...`.
 //!
-//! Such a program accepts the global options ([`Line`]), locates its sibling executables
-//! ([`find`]), and describes its arguments for shell completion ([`Description`]).
+//! Such a program accepts the global options ([`ToolCommandLine`]), locates its sibling executables
+//! ([`find_tool_executable`]), and describes its arguments for shell completion ([`ToolCommandDescription`]).
 
 use std::env;
 use std::io::{self, IsTerminal, Write};
@@ -14,13 +14,13 @@ use clap::{Arg, ArgAction, CommandFactory, FromArgMatches, ValueHint};
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::EnvFilter;
 
-use super::globals::Globals;
+use super::globals::GlobalOptions;
 
 /// The argument that makes a tool describe itself as JSON.
-pub const DESCRIBE: &str = "--describe";
+pub const DESCRIBE_ARG: &str = "--describe";
 
 /// Flags that users know from other programs, with their equivalents here.
-const FLAGS: &[(&[&str], &str)] = &[
+const FLAG_EQUIVALENTS: &[(&[&str], &str)] = &[
     (&["--json"], "-o json"),
     (&["--raw"], "-o raw"),
     (&["--format"], "-o table, -o json or -o raw"),
@@ -31,27 +31,26 @@ const FLAGS: &[(&[&str], &str)] = &[
     (&["--prefix", "--keys-only", "--recurse"], "steadfast list PREFIX"),
 ];
 
-/// A program that is not there.
 #[derive(Debug, thiserror::Error)]
 #[error("the program {name} was not found in {} or in PATH", folder.display())]
-pub struct NotFound {
+pub struct ToolNotFoundError {
     name: String,
     folder: PathBuf,
 }
 
-impl NotFound {
-    /// What to do about it.
-    pub const ADVICE: &str = "install the package, which includes it, or build it like this program: cargo build --release";
+impl ToolNotFoundError {
+    pub const NOT_FOUND_ADVICE: &str =
+        "install the package, which includes it, or build it like this program: cargo build --release";
 }
 
 /// Finds a sibling executable: beside this one, or else in `PATH`.
-pub fn find(name: &str) -> Result<PathBuf, NotFound> {
+pub fn find_tool_executable(name: &str) -> Result<PathBuf, ToolNotFoundError> {
     let own = env::current_exe().unwrap_or_default();
     let folder = own.parent().unwrap_or(Path::new("")).to_owned();
     let path = env::var_os("PATH").unwrap_or_default();
     let folders = std::iter::once(folder.clone()).chain(env::split_paths(&path));
     let mut programs = folders.filter(|it| it.is_absolute()).map(|folder| folder.join(name));
-    programs.find(|program| program.is_file()).ok_or(NotFound { name: name.to_owned(), folder })
+    programs.find(|program| program.is_file()).ok_or(ToolNotFoundError { name: name.to_owned(), folder })
 }
 
 /// Writes to standard output. A pipe that was closed, as by `head`, is no error.
@@ -65,13 +64,13 @@ pub fn write_stdout(bytes: &[u8]) -> io::Result<()> {
 
 /// What was typed behind `steadfast NAME`, and the options of all commands, wherever they stand.
 #[derive(Debug, clap::Parser)]
-pub struct Line<C: clap::Subcommand> {
+pub struct ToolCommandLine<C: clap::Subcommand> {
     /// Log more to standard error; -vv logs everything
     #[arg(short, long, global = true, display_order = 900, action = ArgAction::Count)]
     verbose: u8,
     /// What every command takes.
     #[command(flatten)]
-    pub globals: Globals,
+    pub globals: GlobalOptions,
     /// Whether endpoints were typed, and not only named by the environment.
     #[arg(skip)]
     pub names_endpoints: bool,
@@ -80,15 +79,15 @@ pub struct Line<C: clap::Subcommand> {
     pub command: C,
 }
 
-impl<C: clap::Subcommand> Line<C> {
+impl<C: clap::Subcommand> ToolCommandLine<C> {
     /// Parses the arguments of `steadfast NAME`. Prints and exits on errors, help and descriptions.
-    pub fn read(name: &'static str, about: &'static str, help: &'static str) -> Self {
+    pub fn parse_or_exit(name: &'static str, about: &'static str, help: &'static str) -> Self {
         let command = Self::command().name(name).about(about);
         let command = command.long_about(help).bin_name(format!("steadfast {name}"));
         let matches = parse_or_exit(command);
         let mut line = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
         line.names_endpoints = matches.value_source("endpoints") == Some(ValueSource::CommandLine);
-        trace(line.verbose, line.globals.no_color);
+        init_logging(line.verbose, line.globals.no_color);
         line
     }
 }
@@ -96,24 +95,23 @@ impl<C: clap::Subcommand> Line<C> {
 /// Parses the arguments of a tool. Prints and exits on errors, help and descriptions.
 #[expect(clippy::print_stdout, reason = "as clap does for help")]
 pub fn parse_or_exit(command: clap::Command) -> clap::ArgMatches {
-    if env::args_os().nth(1).is_some_and(|word| word == DESCRIBE) {
-        let description = serde_json::to_string(&Description::of(command));
+    if env::args_os().nth(1).is_some_and(|word| word == DESCRIBE_ARG) {
+        let description = serde_json::to_string(&ToolCommandDescription::from_command(command));
         println!("{}", description.expect("it becomes JSON"));
         std::process::exit(0);
     }
-    let matches = hide_global_options(without_empty_variables(command.clone())).try_get_matches();
+    let matches = hide_global_options(ignore_empty_env_vars(command.clone())).try_get_matches();
     matches.unwrap_or_else(|error| {
         let words_alone = hide_global_options(command.mut_args(|arg| arg.env(None::<&str>)));
-        let mut error = as_typed(error, words_alone);
-        if let Some(meant) = guess_flag(&error) {
-            correct(&mut error, &meant);
+        let mut error = error_without_env_vars(error, words_alone);
+        if let Some(meant) = guess_intended_flag(&error) {
+            replace_suggestion(&mut error, &meant);
         }
         error.exit()
     })
 }
 
-/// Returns the command with empty environment variables treated as unset.
-pub fn without_empty_variables(command: clap::Command) -> clap::Command {
+pub fn ignore_empty_env_vars(command: clap::Command) -> clap::Command {
     command.mut_args(|arg| {
         let variable = arg.get_env().and_then(env::var_os);
         if variable.is_some_and(|value| value.is_empty()) { arg.env(None::<&str>) } else { arg }
@@ -122,13 +120,13 @@ pub fn without_empty_variables(command: clap::Command) -> clap::Command {
 
 /// Replaces the global options in the help of a command, and of those below it, with one line. They are still accepted.
 pub fn hide_global_options(mut command: clap::Command) -> clap::Command {
-    const POINTER: &str = "Global options are listed by `steadfast --help`.";
+    const GLOBAL_OPTIONS_HINT: &str = "Global options are listed by `steadfast --help`.";
     // Building copies them into the subcommands.
     command.build();
-    let own = command.get_after_long_help().map(|own| format!("{POINTER}\n\n{own}"));
+    let own = command.get_after_long_help().map(|own| format!("{GLOBAL_OPTIONS_HINT}\n\n{own}"));
     command
-        .after_help(POINTER)
-        .after_long_help(own.unwrap_or_else(|| POINTER.to_owned()))
+        .after_help(GLOBAL_OPTIONS_HINT)
+        .after_long_help(own.unwrap_or_else(|| GLOBAL_OPTIONS_HINT.to_owned()))
         .mut_args(|arg| if arg.is_global_set() { arg.hide(true) } else { arg })
         .mut_subcommands(hide_global_options)
 }
@@ -136,23 +134,22 @@ pub fn hide_global_options(mut command: clap::Command) -> clap::Command {
 /// Returns the error for the arguments alone. clap treats environment values as typed arguments,
 /// which suppresses the help and clutters the usage line. `words_alone`: the command without
 /// variables.
-pub fn as_typed(error: clap::Error, words_alone: clap::Command) -> clap::Error {
+pub fn error_without_env_vars(error: clap::Error, words_alone: clap::Command) -> clap::Error {
     if !error.use_stderr() {
         return error;
     }
     words_alone.try_get_matches().err().unwrap_or(error)
 }
 
-/// Returns the likely intended flag for an unknown one.
-pub fn guess_flag(error: &clap::Error) -> Option<String> {
+pub fn guess_intended_flag(error: &clap::Error) -> Option<String> {
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidArg) else { return None };
     let typed = typed.split('=').next().unwrap_or_default();
-    let found = FLAGS.iter().find(|(guesses, _)| guesses.contains(&typed));
+    let found = FLAG_EQUIVALENTS.iter().find(|(guesses, _)| guesses.contains(&typed));
     found.map(|(_, meant)| (*meant).to_owned())
 }
 
 /// Replaces clap's spelling-based suggestion.
-pub fn correct(error: &mut clap::Error, meant: &str) {
+pub fn replace_suggestion(error: &mut clap::Error, meant: &str) {
     for alike in [ContextKind::SuggestedSubcommand, ContextKind::SuggestedArg] {
         error.remove(alike);
     }
@@ -161,7 +158,7 @@ pub fn correct(error: &mut clap::Error, meant: &str) {
 }
 
 /// Logs warnings to standard error, and more on request.
-fn trace(verbose: u8, no_color: bool) {
+fn init_logging(verbose: u8, no_color: bool) {
     let default = match verbose {
         0 => "warn",
         1 => "info,steadfast_cli=debug",
@@ -179,16 +176,16 @@ fn trace(verbose: u8, no_color: bool) {
 
 /// A command of a tool, as far as shells complete it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Description {
+pub struct ToolCommandDescription {
     name: String,
     about: String,
-    arguments: Vec<Argument>,
+    arguments: Vec<ToolArgDescription>,
     commands: Vec<Self>,
 }
 
 /// A flag, an option or a positional argument.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Argument {
+struct ToolArgDescription {
     id: String,
     help: String,
     long: Option<String>,
@@ -203,14 +200,14 @@ struct Argument {
     conflicts: Vec<String>,
 }
 
-impl Description {
+impl ToolCommandDescription {
     /// Describes a command without the options that all commands take.
-    pub fn of(mut command: clap::Command) -> Self {
+    pub fn from_command(mut command: clap::Command) -> Self {
         command.build();
-        Self::of_built(&command)
+        Self::from_built_command(&command)
     }
 
-    fn of_built(command: &clap::Command) -> Self {
+    fn from_built_command(command: &clap::Command) -> Self {
         let own = command.get_arguments();
         let own = own.filter(|arg| !arg.is_global_set() && arg.get_id() != "help");
         let below = command.get_subcommands();
@@ -218,8 +215,8 @@ impl Description {
         Self {
             name: command.get_name().to_owned(),
             about: command.get_about().map(ToString::to_string).unwrap_or_default(),
-            arguments: own.map(|arg| Argument::of(command, arg)).collect(),
-            commands: below.map(Self::of_built).collect(),
+            arguments: own.map(|arg| ToolArgDescription::from_arg(command, arg)).collect(),
+            commands: below.map(Self::from_built_command).collect(),
         }
     }
 
@@ -227,13 +224,13 @@ impl Description {
     pub fn into_command(self) -> clap::Command {
         clap::Command::new(&*self.name.leak())
             .about(self.about)
-            .args(self.arguments.into_iter().map(Argument::into_arg))
+            .args(self.arguments.into_iter().map(ToolArgDescription::into_arg))
             .subcommands(self.commands.into_iter().map(Self::into_command))
     }
 }
 
-impl Argument {
-    fn of(command: &clap::Command, arg: &Arg) -> Self {
+impl ToolArgDescription {
+    fn from_arg(command: &clap::Command, arg: &Arg) -> Self {
         let takes_value = arg.get_action().takes_values();
         let name = || arg.get_value_names().and_then(|names| names.first());
         let value = |value: &PossibleValue| {
@@ -289,11 +286,11 @@ mod tests {
 
     #[test]
     fn missing_tool_error_says_where_it_was_looked_for() {
-        let missing = find("steadfast-nothing").expect_err("there is none").to_string();
+        let missing = find_tool_executable("steadfast-nothing").expect_err("there is none").to_string();
         let folder = env::current_exe().expect("it runs");
         let folder = folder.parent().expect("it is in one").display().to_string();
         assert!(missing.contains("steadfast-nothing") && missing.contains(&folder), "{missing}");
-        let there = find("sh").expect("PATH leads to it");
+        let there = find_tool_executable("sh").expect("PATH leads to it");
         assert!(there.is_absolute(), "{}", there.display());
     }
 }

@@ -3,12 +3,12 @@
 use std::io::{self, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
-use super::error::CommandError;
+use super::error::CliError;
 use super::text;
 use crate::api::users::{RoleRequest, TokenRequest, UserRequest};
 use crate::client::Client;
-use crate::output::Output;
-use crate::output::users::Access;
+use crate::output::CliOutput;
+use crate::output::users::AccessCommandOutput;
 
 /// Maximum bytes that are read of a password's file: more than any password has.
 const PASSWORD_FILE_BYTES_MAX: u64 = 8 << 10;
@@ -43,7 +43,7 @@ Examples:
   steadfast user list                                                  shows names and expiry";
 
 #[derive(Clone, Debug, clap::Subcommand)]
-pub enum Role {
+pub enum RoleSubcommand {
     /// List roles
     #[command(long_about = ROLE_HELP)]
     List,
@@ -80,7 +80,7 @@ pub enum Role {
 }
 
 #[derive(Clone, Debug, clap::Subcommand)]
-pub enum User {
+pub enum UserSubcommand {
     /// List users, with their roles and tokens
     #[command(long_about = USER_HELP)]
     List,
@@ -111,7 +111,7 @@ pub enum User {
 }
 
 #[derive(Clone, Debug, clap::Subcommand)]
-pub enum Token {
+pub enum TokenSubcommand {
     /// Create a token and print it once
     #[command(long_about = TOKEN_HELP)]
     Create {
@@ -136,10 +136,10 @@ pub enum Token {
     },
 }
 
-impl Role {
-    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
-        Ok(Output::Access(match self {
-            Self::List => Access::Roles(client.users().await?),
+impl RoleSubcommand {
+    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
+        Ok(CliOutput::Access(match self {
+            Self::List => AccessCommandOutput::Roles(client.users().await?),
             Self::Set { name, read, write, watch, channels, commands, admin } => {
                 let rules = commands.join(",").replace(", ", ",");
                 // An empty rule is sent so that it is rejected: no rule at all would allow every command.
@@ -148,65 +148,60 @@ impl Role {
                 let role = RoleRequest { admin, read, write, watch, channels, commands };
                 let mut view = client.set_role(&name, &role).await?;
                 view.roles.retain(|other, _| *other == name);
-                Access::Roles(view)
+                AccessCommandOutput::Roles(view)
             }
-            Self::Delete { name } => client.delete_role(&name).await.map(|_| Access::Deleted)?,
+            Self::Delete { name } => client.delete_role(&name).await.map(|_| AccessCommandOutput::Deleted)?,
         }))
     }
 }
 
-impl User {
-    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
-        Ok(Output::Access(match self {
-            Self::List => Access::Users(client.users().await?),
+impl UserSubcommand {
+    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
+        Ok(CliOutput::Access(match self {
+            Self::List => AccessCommandOutput::Users(client.users().await?),
             Self::Set { name, mut roles, password_file, disable, enable } => {
                 roles.iter_mut().for_each(|roles| roles.retain(|role| !role.is_empty()));
-                let password = password_file.as_deref().map(password).transpose();
-                let password = password.map_err(|why| CommandError::Usage {
+                let password = password_file.as_deref().map(read_password_file).transpose();
+                let password = password.map_err(|why| CliError::Usage {
                     // Without the file's name: it may be the password itself.
                     what: format!("the password cannot be read: {why}"),
                     advice: "--password-file with a one-line file, or with - to type it".to_owned(),
                 })?;
                 let enabled = (enable || disable).then_some(enable);
-                let mut view =
-                    client.set_user(&name, &UserRequest { roles, password, enabled }).await?;
+                let mut view = client.set_user(&name, &UserRequest { roles, password, enabled }).await?;
                 view.users.retain(|other, _| *other == name);
-                Access::Users(view)
+                AccessCommandOutput::Users(view)
             }
-            Self::Delete { name } => client.delete_user(&name).await.map(|_| Access::Deleted)?,
+            Self::Delete { name } => client.delete_user(&name).await.map(|_| AccessCommandOutput::Deleted)?,
         }))
     }
 }
 
-impl Token {
-    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
-        Ok(Output::Access(match self {
-            Self::Create { user, name, ttl, overlap } => Access::Token(
-                client.create_token(&user, &name, &TokenRequest { ttl, overlap }).await?,
-            ),
+impl TokenSubcommand {
+    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
+        Ok(CliOutput::Access(match self {
+            Self::Create { user, name, ttl, overlap } => {
+                AccessCommandOutput::Token(client.create_token(&user, &name, &TokenRequest { ttl, overlap }).await?)
+            }
             Self::Revoke { user, name } => {
-                client.revoke_token(&user, &name).await.map(|_| Access::Deleted)?
+                client.revoke_token(&user, &name).await.map(|_| AccessCommandOutput::Deleted)?
             }
         }))
     }
 }
 
 /// Reads a password. It is never an argument, which other users of the machine could see.
-fn password(file: &Path) -> io::Result<String> {
+fn read_password_file(file: &Path) -> io::Result<String> {
     let source: Box<dyn Read> = match file.to_str() {
         Some("-") if io::stdin().is_terminal() => {
             let typed = rpassword::prompt_password("password: ")?;
             let is_same = typed == rpassword::prompt_password("again: ")?;
-            return if is_same {
-                Ok(typed)
-            } else {
-                Err(io::Error::other("the passwords do not match"))
-            };
+            return if is_same { Ok(typed) } else { Err(io::Error::other("the passwords do not match")) };
         }
         Some("-") => Box::new(io::stdin()),
         _ => Box::new(std::fs::File::open(file)?),
     };
-    let text = io::read_to_string(text::decoded(source.take(PASSWORD_FILE_BYTES_MAX))?)?;
+    let text = io::read_to_string(text::utf8_reader(source.take(PASSWORD_FILE_BYTES_MAX))?)?;
     let line = text.trim_matches(['\r', '\n']);
     if line.contains(['\r', '\n']) {
         return Err(io::Error::other("it has several lines"));

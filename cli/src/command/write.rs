@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::args::{etag, key_bytes, ttl};
-use super::error::CommandError;
+use super::args::{parse_etag, parse_key, parse_ttl};
+use super::error::CliError;
 use super::text;
 use crate::api::VALUE_BYTES_MAX;
 use crate::api::many::ManyAnswer;
@@ -18,8 +18,8 @@ use crate::api::prefix::DeletePrefixAnswer;
 use crate::api::ttl::Ttl;
 use crate::client::kv::Condition;
 use crate::client::{Client, incr};
-use crate::output::Output;
-use crate::output::data::Data;
+use crate::output::CliOutput;
+use crate::output::data::KeyCommandOutput;
 
 pub(super) const PUT_HELP: &str = "\
 Stores a value under a key.
@@ -38,7 +38,7 @@ Prints the new version, for use with --if-etag. Exits with 4 if the condition fa
 outcome is unknown: read the key before retrying.";
 
 #[derive(Clone, Debug, clap::Args)]
-pub struct Put {
+pub struct PutCliArgs {
     /// The key: 1 to 1024 arbitrary bytes
     key: OsString,
 
@@ -48,7 +48,7 @@ pub struct Put {
     value: OsString,
 
     /// TTL, such as 500ms, 60s, 30m or 24h [default: no expiry]
-    #[arg(long, value_name = "DURATION", value_parser = ttl)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
     ttl: Option<Duration>,
 
     /// Store only if the key does not exist
@@ -56,85 +56,69 @@ pub struct Put {
     if_absent: bool,
 
     /// Store only if the key has this version
-    #[arg(long, value_name = "ETAG", value_parser = etag)]
+    #[arg(long, value_name = "ETAG", value_parser = parse_etag)]
     if_etag: Option<String>,
 }
 
-impl Put {
-    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
-        let key = key_bytes(self.key)?;
-        let value = if stands_alone(std::env::args_os()) {
+impl PutCliArgs {
+    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
+        let key = parse_key(self.key)?;
+        let value = if is_sole_arg_after_dashes(std::env::args_os()) {
             self.value.into_vec().into()
         } else {
-            read_argument(&self.value, VALUE_BYTES_MAX, "a value")?
+            read_argument_bytes(&self.value, VALUE_BYTES_MAX, "a value")?
         };
-        let condition = condition(self.if_etag, self.if_absent);
+        let condition = condition_from_flags(self.if_etag, self.if_absent);
         let stored = client.put(&key, value, Ttl(self.ttl), &condition).await?;
-        Ok(Output::Stored { key, stored })
+        Ok(CliOutput::Stored { key, stored })
     }
 }
 
 /// Whether exactly one argument follows `--`. If the key does too, `@` and `-` keep their meaning.
-fn stands_alone(typed: impl Iterator<Item = OsString>) -> bool {
+fn is_sole_arg_after_dashes(typed: impl Iterator<Item = OsString>) -> bool {
     typed.skip_while(|word| word != "--").skip(1).count() == 1
 }
 
 /// Returns the bytes that `argument` stands for: at most so many, as `what` can have.
-pub(super) fn read_argument(
-    argument: &OsStr,
-    bytes_max: usize,
-    what: &str,
-) -> Result<Bytes, CommandError> {
+pub(super) fn read_argument_bytes(argument: &OsStr, bytes_max: usize, what: &str) -> Result<Bytes, CliError> {
     match argument.as_bytes() {
-        b"-" => read_bounded(std::io::stdin().lock(), "standard input", bytes_max, what),
+        b"-" => read_to_end_limited(std::io::stdin().lock(), "standard input", bytes_max, what),
         [b'@', b'@', ..] => Ok(Bytes::copy_from_slice(&argument.as_bytes()[1..])),
         [b'@', path @ ..] => {
             let path = OsString::from_vec(path.to_vec());
             let name = path.display().to_string();
             let file = File::open(&path).map_err(|error| {
-                CommandError::usage(
-                    format!("the file {name} cannot be opened: {error}"),
-                    "give a file name after @",
-                )
+                CliError::usage(format!("the file {name} cannot be opened: {error}"), "give a file name after @")
             })?;
-            read_bounded(file, &name, bytes_max, what)
+            read_to_end_limited(file, &name, bytes_max, what)
         }
         bytes => Ok(Bytes::copy_from_slice(bytes)),
     }
 }
 
 /// Returns the text that `argument` stands for, in UTF-8 however it was saved.
-pub(super) fn read_text(
-    argument: &OsStr,
-    bytes_max: usize,
-    what: &str,
-) -> Result<Vec<u8>, CommandError> {
-    let bytes = read_argument(argument, bytes_max, what)?;
-    text::decode(&bytes).map_err(|error| {
-        CommandError::usage(format!("{what} cannot be read: {error}"), "save it as UTF-8")
-    })
+pub(super) fn read_argument_text(argument: &OsStr, bytes_max: usize, what: &str) -> Result<Vec<u8>, CliError> {
+    let bytes = read_argument_bytes(argument, bytes_max, what)?;
+    text::decode_to_utf8(&bytes)
+        .map_err(|error| CliError::usage(format!("{what} cannot be read: {error}"), "save it as UTF-8"))
 }
 
-/// Reads all of `source`, unless that is more than there can be.
-fn read_bounded(
-    source: impl Read,
-    name: &str,
-    bytes_max: usize,
-    what: &str,
-) -> Result<Bytes, CommandError> {
+/// Reads all of `source`; fails if it exceeds `bytes_max`.
+fn read_to_end_limited(source: impl Read, name: &str, bytes_max: usize, what: &str) -> Result<Bytes, CliError> {
     let mut bytes = Vec::new();
     let bound = bytes_max as u64 + 1;
-    source.take(bound).read_to_end(&mut bytes).map_err(|error| {
-        CommandError::usage(format!("{name} cannot be read: {error}"), "check the file")
-    })?;
+    source
+        .take(bound)
+        .read_to_end(&mut bytes)
+        .map_err(|error| CliError::usage(format!("{name} cannot be read: {error}"), "check the file"))?;
     if bytes_max < bytes.len() {
         let what = format!("{name} exceeds the limit of {bytes_max} bytes for {what}");
-        return Err(CommandError::usage(what, "split it"));
+        return Err(CliError::usage(what, "split it"));
     }
     Ok(bytes.into())
 }
 
-fn condition(if_etag: Option<String>, if_absent: bool) -> Condition {
+fn condition_from_flags(if_etag: Option<String>, if_absent: bool) -> Condition {
     if_etag.map_or(if if_absent { Condition::Absent } else { Condition::Always }, Condition::EtagIs)
 }
 
@@ -151,13 +135,13 @@ Deleting a missing key is reported, but exits with 0. With --prefix, it prints t
 deleted, and exits with 7 if it fails partway: the same command then deletes the rest.";
 
 #[derive(Clone, Debug, clap::Args)]
-pub struct Del {
+pub struct DelCliArgs {
     /// The keys, each 1 to 1024 arbitrary bytes
     #[arg(required = true, value_name = "KEY")]
     keys: Vec<OsString>,
 
     /// Delete only if the key has this version
-    #[arg(long, value_name = "ETAG", value_parser = etag)]
+    #[arg(long, value_name = "ETAG", value_parser = parse_etag)]
     if_etag: Option<String>,
 
     /// Delete all keys that begin with KEY
@@ -165,53 +149,45 @@ pub struct Del {
     prefix: bool,
 }
 
-impl Del {
-    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
+impl DelCliArgs {
+    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
         if self.prefix {
             return delete_prefix(client, &self.keys).await;
         }
-        let mut keys = self.keys.into_iter().map(key_bytes).collect::<Result<Vec<_>, _>>()?;
+        let mut keys = self.keys.into_iter().map(parse_key).collect::<Result<Vec<_>, _>>()?;
         if 1 < keys.len() {
             if self.if_etag.is_some() {
-                return Err(CommandError::usage(
-                    "--if-etag applies to one key, but several were given",
-                    "give one key",
-                ));
+                return Err(CliError::usage("--if-etag applies to one key, but several were given", "give one key"));
             }
             let ops = keys.iter().map(|key| Op::delete(key)).collect();
             let ManyAnswer { results } = client.batch(ops).await?;
-            return Ok(Output::Data(Data::Batched { keys, results }));
+            return Ok(CliOutput::Keys(KeyCommandOutput::Batch { keys, results }));
         }
         let key = keys.remove(0);
-        let condition = condition(self.if_etag, false);
+        let condition = condition_from_flags(self.if_etag, false);
         let deleted = client.delete(&key, &condition).await?;
-        Ok(Output::Deleted { key, deleted })
+        Ok(CliOutput::Deleted { key, deleted })
     }
 }
 
 /// Deletes all keys that begin with the only argument, in as many requests as that takes.
-async fn delete_prefix(client: &Client, arguments: &[OsString]) -> Result<Output, CommandError> {
+async fn delete_prefix(client: &Client, arguments: &[OsString]) -> Result<CliOutput, CliError> {
     let [prefix] = arguments else {
-        return Err(CommandError::usage(
-            "--prefix takes one prefix",
-            "quote it if it contains spaces",
-        ));
+        return Err(CliError::usage("--prefix takes one prefix", "quote it if it contains spaces"));
     };
     if prefix.is_empty() {
-        let advice =
-            "give a prefix, such as cart/; to delete all keys, use FLUSHALL on the Redis port";
-        return Err(CommandError::usage("the prefix is empty", advice));
+        let advice = "give a prefix, such as cart/; to delete all keys, use FLUSHALL on the Redis port";
+        return Err(CliError::usage("the prefix is empty", advice));
     }
     let mut deleted = 0;
     loop {
-        let answer =
-            client.delete_prefix(prefix.as_bytes()).await.map_err(|error| match deleted {
-                0 => CommandError::Client(error),
-                _ => CommandError::PartlyDeleted { error, deleted },
-            })?;
-        deleted += answer.deleted;
-        if answer.complete {
-            return Ok(Output::Data(Data::PrefixDeleted(DeletePrefixAnswer { deleted, ..answer })));
+        let response = client.delete_prefix(prefix.as_bytes()).await.map_err(|error| match deleted {
+            0 => CliError::Client(error),
+            _ => CliError::PartlyDeleted { error, deleted },
+        })?;
+        deleted += response.deleted;
+        if response.complete {
+            return Ok(CliOutput::Keys(KeyCommandOutput::PrefixDeleted(DeletePrefixAnswer { deleted, ..response })));
         }
     }
 }
@@ -230,34 +206,34 @@ not an integer or the result is out of bounds, and 7 if the outcome is unknown: 
 increment twice.";
 
 #[derive(Clone, Debug, clap::Args)]
-pub struct Incr {
+pub struct IncrCliArgs {
     /// The key: 1 to 1024 arbitrary bytes
     key: OsString,
 
     /// Amount to add
-    #[arg(value_parser = number, allow_negative_numbers = true, default_value = "1")]
+    #[arg(value_parser = parse_i64, allow_negative_numbers = true, default_value = "1")]
     by: i64,
 
     /// Initial value if the key does not exist
     #[arg(
         long,
         value_name = "NUMBER",
-        value_parser = number,
+        value_parser = parse_i64,
         allow_negative_numbers = true,
         default_value = "0"
     )]
     initial: i64,
 
     /// Fail if the result is below this
-    #[arg(long, value_name = "NUMBER", value_parser = number, allow_negative_numbers = true)]
+    #[arg(long, value_name = "NUMBER", value_parser = parse_i64, allow_negative_numbers = true)]
     min: Option<i64>,
 
     /// Fail if the result is above this
-    #[arg(long, value_name = "NUMBER", value_parser = number, allow_negative_numbers = true)]
+    #[arg(long, value_name = "NUMBER", value_parser = parse_i64, allow_negative_numbers = true)]
     max: Option<i64>,
 
     /// TTL if the key is created, such as 60s; an existing key keeps its TTL
-    #[arg(long, value_name = "DURATION", value_parser = ttl)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
     ttl: Option<Duration>,
 
     /// Also apply --ttl to an existing key
@@ -269,22 +245,22 @@ pub struct Incr {
     if_absent: bool,
 
     /// Increment only if the key has this version
-    #[arg(long, value_name = "ETAG", value_parser = etag)]
+    #[arg(long, value_name = "ETAG", value_parser = parse_etag)]
     if_etag: Option<String>,
 }
 
-impl Incr {
-    pub(super) async fn run(self, client: &Client) -> Result<Output, CommandError> {
-        let key = key_bytes(self.key)?;
-        let condition = condition(self.if_etag, self.if_absent);
+impl IncrCliArgs {
+    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
+        let key = parse_key(self.key)?;
+        let condition = condition_from_flags(self.if_etag, self.if_absent);
         let Self { by, initial, min, max, ttl, renew_ttl, .. } = self;
         let step = incr::Incr { by, initial, min, max, ttl, renew_ttl };
         let counted = client.incr(&key, &step, &condition).await?;
-        Ok(Output::Data(Data::Counted { key, counted }))
+        Ok(CliOutput::Keys(KeyCommandOutput::Incremented { key, counted }))
     }
 }
 
-fn number(text: &str) -> Result<i64, String> {
+fn parse_i64(text: &str) -> Result<i64, String> {
     let no_number = |_| format!("it must be a whole number from {} to {}", i64::MIN, i64::MAX);
     text.parse().map_err(no_number)
 }
@@ -294,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_alone_behind_dashes_is_taken_as_it_is() {
+    fn sole_value_after_double_dash_is_literal() {
         for (typed, expected) in [
             ("put k -- @x", true),
             ("put k --ttl 5s -- --", true),
@@ -302,7 +278,7 @@ mod tests {
             ("put -- -k @x", false),
             ("put k @x --", false),
         ] {
-            assert_eq!(stands_alone(typed.split(' ').map(OsString::from)), expected, "{typed}");
+            assert_eq!(is_sole_arg_after_dashes(typed.split(' ').map(OsString::from)), expected, "{typed}");
         }
     }
 }

@@ -3,5 +3,5 @@
 mod plot;
 mod text;
 
-pub use plot::{Axis, Plot};
-pub use text::{escape, legend, page, section};
+pub use plot::{Plot, PlotAxis};
+pub use text::{escape_html, render_legend, render_page, render_section};

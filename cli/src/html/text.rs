@@ -1,7 +1,7 @@
 //! The frame of a page.
 
 /// Returns a page. `style` adds to the common style sheet.
-pub fn page(title: &str, style: &str, body: &str) -> String {
+pub fn render_page(title: &str, style: &str, body: &str) -> String {
     format!(
         "<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\">\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\
@@ -12,16 +12,16 @@ pub fn page(title: &str, style: &str, body: &str) -> String {
 }
 
 /// Returns a section of a page. All three are HTML.
-pub fn section(title: &str, legend: &str, content: &str) -> String {
+pub fn render_section(title: &str, legend: &str, content: &str) -> String {
     format!("<section><h2>{title}</h2><p class=\"legend\">{legend}</p>{content}</section>\n")
 }
 
 /// Returns names, each behind the colour of its class.
-pub fn legend<'a>(keys: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
+pub fn render_legend<'a>(keys: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
     keys.into_iter().map(|(class, name)| format!("<i class=\"{class}\"></i>{name} ")).collect()
 }
 
 /// Returns text that HTML and XML show as it is.
-pub fn escape(text: &str) -> String {
+pub fn escape_html(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }

@@ -1,7 +1,7 @@
 //! Runs servers on this machine, for `steadfast dev`, the benchmarks, the fault harness and the tests.
 //!
 //! Nothing outlives the program that started it, even after `kill -9`: the kernel kills a node
-//! with its parent ([`node_args`]), and a process of its own removes a [`ScratchDir`].
+//! with its parent ([`node_start_args`]), and a process of its own removes a [`ScratchDir`].
 
 mod node;
 mod ports;
@@ -9,8 +9,8 @@ mod process;
 mod ready;
 mod scratch;
 
-pub use node::{RedisPorts, die_with_parent, node_args};
-pub use ports::{free_ports, is_port_free};
+pub use node::{RedisPorts, die_with_parent, node_start_args};
+pub use ports::{find_free_port_range, is_port_free};
 pub use process::ServerProcess;
-pub use ready::{NotReady, block_until_ready, wait_until_ready};
+pub use ready::{ReadinessError, block_until_ready, wait_until_ready};
 pub use scratch::ScratchDir;

@@ -7,7 +7,6 @@ use std::path::Path;
 
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 
-/// Where a node serves the Redis protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RedisPorts {
     /// For clients that ask any node.
@@ -19,12 +18,7 @@ pub struct RedisPorts {
 /// Returns the arguments of `steadfast start`.
 ///
 /// The node dies with the *thread* that starts it, which must therefore outlive it.
-pub fn node_args(
-    data: &Path,
-    http: SocketAddr,
-    peer: SocketAddr,
-    redis: Option<RedisPorts>,
-) -> Vec<OsString> {
+pub fn node_start_args(data: &Path, http: SocketAddr, peer: SocketAddr, redis: Option<RedisPorts>) -> Vec<OsString> {
     let mut addresses = vec![("--http", http), ("--peer", peer)];
     if let Some(RedisPorts { any, cluster }) = redis {
         addresses.extend([("--redis", any), ("--redis-cluster", cluster)]);

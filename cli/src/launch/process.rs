@@ -49,7 +49,7 @@ impl ServerProcess {
         self.child.is_none()
     }
 
-    /// Returns whether it holds its connections and answers nothing.
+    /// Returns whether it is stopped: connections stay open but get no response.
     pub fn is_paused(&self) -> bool {
         !self.is_down() && self.paused
     }
@@ -112,7 +112,6 @@ impl ServerProcess {
         self.child.take()?.wait().ok()
     }
 
-    /// Returns the path of its log.
     pub fn log(&self) -> &Path {
         &self.log
     }
@@ -123,7 +122,7 @@ impl ServerProcess {
     }
 
     /// Returns its output since it was last started.
-    pub fn output(&self) -> String {
+    pub fn output_since_start(&self) -> String {
         self.read_log(self.log_start)
     }
 

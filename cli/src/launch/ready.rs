@@ -11,10 +11,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why servers did not become ready.
 #[derive(Debug)]
-pub enum NotReady<E> {
+pub enum ReadinessError<E> {
     /// One of them has exited, and is still to be reaped.
     Exited,
-    /// Time is up, and this is what the last probe missed.
+    /// Holds the last probe's error.
     TimedOut(E),
 }
 
@@ -23,8 +23,8 @@ pub async fn wait_until_ready<T, E>(
     servers: &[&ServerProcess],
     timeout: Duration,
     probe: impl AsyncFnMut() -> Result<T, E>,
-) -> Result<T, NotReady<E>> {
-    poll(servers, timeout, probe, async || tokio::time::sleep(POLL_INTERVAL).await).await
+) -> Result<T, ReadinessError<E>> {
+    poll_until_ready(servers, timeout, probe, async || tokio::time::sleep(POLL_INTERVAL).await).await
 }
 
 /// The same as [`wait_until_ready`], outside an asynchronous runtime.
@@ -33,27 +33,26 @@ pub fn block_until_ready<T, E>(
     servers: &[&ServerProcess],
     timeout: Duration,
     mut probe: impl FnMut() -> Result<T, E>,
-) -> Result<T, NotReady<E>> {
-    let polled =
-        poll(servers, timeout, async || probe(), async || std::thread::sleep(POLL_INTERVAL));
+) -> Result<T, ReadinessError<E>> {
+    let polled = poll_until_ready(servers, timeout, async || probe(), async || std::thread::sleep(POLL_INTERVAL));
     polled.now_or_never().expect("nothing in it yields")
 }
 
-async fn poll<T, E>(
+async fn poll_until_ready<T, E>(
     servers: &[&ServerProcess],
     timeout: Duration,
     mut probe: impl AsyncFnMut() -> Result<T, E>,
     pause: impl AsyncFn(),
-) -> Result<T, NotReady<E>> {
+) -> Result<T, ReadinessError<E>> {
     let began = Instant::now();
     while !servers.iter().any(|server| server.has_exited()) {
         match probe().await {
             Ok(ready) => return Ok(ready),
-            Err(missing) if timeout <= began.elapsed() => return Err(NotReady::TimedOut(missing)),
+            Err(missing) if timeout <= began.elapsed() => return Err(ReadinessError::TimedOut(missing)),
             Err(_) => pause().await,
         }
     }
-    Err(NotReady::Exited)
+    Err(ReadinessError::Exited)
 }
 
 #[cfg(test)]
@@ -63,24 +62,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waiting_ends_with_the_server_and_its_output_is_kept_by_start() {
+    fn wait_ends_on_server_exit_and_output_is_kept_per_start() {
         let log = std::env::temp_dir().join(format!("steadfast-launch-{}", std::process::id()));
         let mut server = ServerProcess::new(log.clone());
         for word in ["first", "second"] {
             server.start(Command::new("echo").arg(word)).expect("there is an echo");
-            let waited =
-                block_until_ready(&[&server], Duration::from_secs(30), || Err::<(), _>(()));
-            assert!(matches!(waited, Err(NotReady::Exited)), "{waited:?}");
+            let waited = block_until_ready(&[&server], Duration::from_secs(30), || Err::<(), _>(()));
+            assert!(matches!(waited, Err(ReadinessError::Exited)), "{waited:?}");
             assert!(server.reap().is_some_and(|status| status.success()) && server.is_down());
-            assert_eq!(server.output(), format!("{word}\n"));
+            assert_eq!(server.output_since_start(), format!("{word}\n"));
         }
         assert_eq!(server.log_tail(), "    first\n    second\n");
         std::fs::remove_file(log).expect("it was written");
     }
 
     #[test]
-    fn timeout_reports_what_the_last_probe_missed() {
+    fn timeout_reports_the_last_probe_error() {
         let waited = block_until_ready(&[], Duration::ZERO, || Err::<(), _>("a leader"));
-        assert!(matches!(waited, Err(NotReady::TimedOut("a leader"))), "{waited:?}");
+        assert!(matches!(waited, Err(ReadinessError::TimedOut("a leader"))), "{waited:?}");
     }
 }

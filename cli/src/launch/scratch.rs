@@ -22,15 +22,15 @@ const REMOVE_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct ScratchDir {
     path: PathBuf,
-    holder: Child,
+    cleanup_process: Child,
 }
 
 impl ScratchDir {
-    /// Starts a holder: a command that calls [`Self::hold`].
+    /// Starts a holder: a command that calls [`Self::hold_until_stdin_closes`].
     pub fn create(holder: &mut Command) -> io::Result<Self> {
         let holder = holder.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
-        let mut scratch = Self { path: PathBuf::new(), holder: holder.spawn()? };
-        let stdout = scratch.holder.stdout.take().expect("it is piped");
+        let mut scratch = Self { path: PathBuf::new(), cleanup_process: holder.spawn()? };
+        let stdout = scratch.cleanup_process.stdout.take().expect("it is piped");
         let mut line = Vec::new();
         BufReader::new(stdout).read_until(b'\n', &mut line)?;
         if line.pop() != Some(b'\n') {
@@ -40,13 +40,12 @@ impl ScratchDir {
         Ok(scratch)
     }
 
-    /// Returns where it is.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
     /// The holder's work: keeps a directory in `parent` until standard input closes.
-    pub fn hold(parent: &Path, prefix: &str) -> io::Result<()> {
+    pub fn hold_until_stdin_closes(parent: &Path, prefix: &str) -> io::Result<()> {
         let name = format!("{prefix}-{:016x}", RandomState::new().hash_one(()));
         let path = std::path::absolute(parent)?.join(name);
         let failed = |what: &str| io::Error::other(format!("{} {what}", path.display()));
@@ -57,12 +56,12 @@ impl ScratchDir {
             // Nothing is ever sent, so any result means that the owner is gone.
             drop(io::stdin().read_to_end(&mut Vec::new()));
         }
-        remove(&path).map_err(|error| failed(&format!("is left behind; remove it: {error}")))
+        remove_dir_with_retries(&path).map_err(|error| failed(&format!("is left behind; remove it: {error}")))
     }
 }
 
 #[expect(clippy::disallowed_methods, reason = "the holder has nothing else to do")]
-fn remove(path: &Path) -> io::Result<()> {
+fn remove_dir_with_retries(path: &Path) -> io::Result<()> {
     for _ in 1..REMOVE_ATTEMPTS {
         if fs::remove_dir_all(path).is_ok() || !path.exists() {
             return Ok(());
@@ -75,7 +74,7 @@ fn remove(path: &Path) -> io::Result<()> {
 impl Drop for ScratchDir {
     fn drop(&mut self) {
         // Waiting closes its standard input.
-        if let Err(error) = self.holder.wait() {
+        if let Err(error) = self.cleanup_process.wait() {
             tracing::warn!(%error, "cannot wait for the removal of the temporary directory");
         }
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::style::Style;
-use super::table::fitted;
+use super::style::TerminalStyle;
+use super::table::table_fitted_to_width;
 use crate::api::cache::{CacheView, Rank, TopKey, TopKeys};
 use crate::api::duration::format_ms;
 use crate::api::namespace::{NamespaceStats, NamespacesView};
@@ -13,7 +13,7 @@ use crate::api::namespace::{NamespaceStats, NamespacesView};
 const MIB: f64 = (1 << 20) as f64;
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct CacheReport {
+pub struct CacheStatsReport {
     pub policy: String,
     /// The part of all reads that found something. `None`: nobody has read.
     pub hit_ratio: Option<f64>,
@@ -34,15 +34,15 @@ pub struct CacheReport {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct TopReport {
+pub struct TopKeysReport {
     /// Those keys, in rank order.
     pub keys: Vec<TopKey>,
     /// Nodes that did not answer, and why: keys of theirs are missing here.
     pub silent: Vec<String>,
 }
 
-impl CacheReport {
-    pub(crate) fn of(views: &[CacheView], silent: Vec<String>) -> Self {
+impl CacheStatsReport {
+    pub(crate) fn from_node_views(views: &[CacheView], silent: Vec<String>) -> Self {
         let sum = |of: fn(&CacheView) -> u64| views.iter().map(of).sum::<u64>();
         let (hits, misses) = (sum(|it| it.hits), sum(|it| it.misses));
         let full = |it: &CacheView| Some(it.memory_bytes as f64 / it.memory_bytes_max? as f64);
@@ -70,7 +70,7 @@ impl CacheReport {
         }
     }
 
-    pub(super) fn table(&self, style: Style) -> String {
+    pub(super) fn to_table(&self, style: TerminalStyle) -> String {
         let percent = |part: f64| format!("{:.1} %", part * 100.0);
         let ratio = self.hit_ratio.map_or("no reads yet".to_owned(), |ratio| {
             format!("{} of {} reads", percent(ratio), self.hits + self.misses)
@@ -78,8 +78,7 @@ impl CacheReport {
         let full = self.fullest.map_or("no node has a memory limit".to_owned(), |part| {
             format!("the fullest node is at {}", percent(part))
         });
-        let quotas =
-            if self.namespaces.is_empty() { "" } else { " and the policies of namespaces" };
+        let quotas = if self.namespaces.is_empty() { "" } else { " and the policies of namespaces" };
         let rows = [
             ("hits", ratio),
             ("keys", self.keys.to_string()),
@@ -88,7 +87,7 @@ impl CacheReport {
             ("expired", self.expired.to_string()),
         ];
         let rows = rows.map(|(name, value)| vec![name.to_owned(), value]);
-        let totals = fitted(&["", "SINCE THE NODES STARTED"], rows.to_vec(), &[], style);
+        let totals = table_fitted_to_width(&["", "SINCE THE NODES STARTED"], rows.to_vec(), &[], style);
         if self.namespaces.is_empty() {
             return totals;
         }
@@ -97,12 +96,12 @@ impl CacheReport {
             [name.clone()].into_iter().chain(counts.map(|count| count.to_string())).collect()
         });
         let header = ["NAMESPACE", "KEYS", "BYTES", "HITS", "MISSES", "EVICTED"];
-        format!("{totals}\n\n{}", fitted(&header, rows.collect(), &header[1..], style))
+        format!("{totals}\n\n{}", table_fitted_to_width(&header, rows.collect(), &header[1..], style))
     }
 }
 
-impl TopReport {
-    pub(crate) fn of(tops: Vec<TopKeys>, rank: Rank, count: usize, silent: Vec<String>) -> Self {
+impl TopKeysReport {
+    pub(crate) fn merge(tops: Vec<TopKeys>, rank: Rank, count: usize, silent: Vec<String>) -> Self {
         let mut keys: Vec<_> = tops.into_iter().flat_map(|top| top.keys).collect();
         keys.sort_by_key(|key| match rank {
             Rank::Bytes => std::cmp::Reverse((key.bytes, u64::from(key.uses))),
@@ -112,55 +111,52 @@ impl TopReport {
         Self { keys, silent }
     }
 
-    pub(super) fn table(&self, style: Style) -> String {
+    pub(super) fn to_table(&self, style: TerminalStyle) -> String {
         let row = |it: &TopKey| {
             let key = it.key.clone().or_else(|| it.key64.as_ref().map(|it| format!("key64:{it}")));
             vec![it.bytes.to_string(), it.uses.to_string(), key.unwrap_or_default()]
         };
         let rows = self.keys.iter().map(row).collect();
-        fitted(&["BYTES", "USES", "KEY"], rows, &["BYTES", "USES"], style)
+        table_fitted_to_width(&["BYTES", "USES", "KEY"], rows, &["BYTES", "USES"], style)
     }
 
     /// Returns the keys, for scripts.
-    pub(super) fn raw(&self) -> Vec<u8> {
+    pub(super) fn to_raw(&self) -> Vec<u8> {
         let names = self.keys.iter().filter_map(|it| it.key.as_ref().or(it.key64.as_ref()));
         names.flat_map(|name| [name.as_bytes(), b"\n"].concat()).collect()
     }
 }
 
-/// Says who did not answer, if anybody.
-pub(super) fn missing(silent: &[String]) -> Option<String> {
+pub(super) fn unresponsive_nodes_note(silent: &[String]) -> Option<String> {
     (!silent.is_empty()).then(|| format!("no response from {}", silent.join(", ")))
 }
 
-pub(super) fn namespace_table(view: &NamespacesView, style: Style) -> String {
+pub(super) fn namespace_table(view: &NamespacesView, style: TerminalStyle) -> String {
     if view.namespaces.is_empty() {
         return "no namespaces".to_owned();
     }
     let rows = view.namespaces.iter().map(|(name, it)| {
         let settings = [
-            it.quota_bytes.map(exact_size),
+            it.quota_bytes.map(format_exact_size),
             it.policy.clone(),
             it.default_ttl_ms.map(format_ms),
-            it.max_value_bytes.map(exact_size),
+            it.max_value_bytes.map(format_exact_size),
         ];
         let settings = settings.map(|setting| setting.unwrap_or_else(|| "-".to_owned()));
         [name.clone(), it.prefix.clone()].into_iter().chain(settings).collect()
     });
     let header = ["NAMESPACE", "PREFIX", "QUOTA", "POLICY", "DEFAULT TTL", "MAX VALUE"];
-    fitted(&header, rows.collect(), &[], style)
+    table_fitted_to_width(&header, rows.collect(), &[], style)
 }
 
-/// Returns their names, for scripts.
 pub(super) fn namespace_names(view: &NamespacesView) -> Vec<u8> {
     view.namespaces.keys().flat_map(|name| [name.as_bytes(), b"\n"].concat()).collect()
 }
 
 /// Writes a size in the largest unit that loses nothing.
-fn exact_size(bytes: u64) -> String {
+fn format_exact_size(bytes: u64) -> String {
     let mut units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")].into_iter();
-    let (shift, unit) =
-        units.find(|(shift, _)| *shift <= bytes.trailing_zeros()).unwrap_or((0, "B"));
+    let (shift, unit) = units.find(|(shift, _)| *shift <= bytes.trailing_zeros()).unwrap_or((0, "B"));
     format!("{}{unit}", bytes >> shift)
 }
 
@@ -182,13 +178,12 @@ mod tests {
             expired: 0,
             namespaces: [("pages".into(), NamespaceStats { hits, ..Default::default() })].into(),
         };
-        let report = CacheReport::of(&[view(5, 10), view(1, 90)], Vec::new());
+        let report = CacheStatsReport::from_node_views(&[view(5, 10), view(1, 90)], Vec::new());
         assert_eq!((report.hit_ratio, report.fullest), (Some(0.75), Some(0.9)));
         assert_eq!(report.namespaces["pages"].hits, 6);
-        let style = Style { terminal: false, colour: false, unicode: false, width: None };
-        let table = report.table(style);
-        for line in ["75.0 % of 8 reads", "2.0 MiB; the fullest node is at 90.0 %", "10 by allkeys"]
-        {
+        let style = TerminalStyle { is_terminal: false, colour: false, unicode: false, width: None };
+        let table = report.to_table(style);
+        for line in ["75.0 % of 8 reads", "2.0 MiB; the fullest node is at 90.0 %", "10 by allkeys"] {
             assert!(table.contains(line), "{table}");
         }
     }
@@ -199,7 +194,7 @@ mod tests {
             keys: vec![TopKey { key: Some(name.to_owned()), key64: None, bytes, uses }],
         };
         let tops = || vec![top("small", 100, 9), top("big", 900, 1)];
-        let first = |rank| TopReport::of(tops(), rank, 1, Vec::new()).raw();
+        let first = |rank| TopKeysReport::merge(tops(), rank, 1, Vec::new()).to_raw();
         assert_eq!([Rank::Bytes, Rank::Uses].map(first), [b"big\n".to_vec(), b"small\n".to_vec()]);
     }
 }

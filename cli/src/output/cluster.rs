@@ -3,63 +3,65 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use super::report::{Node, Notice, Report, Shard, Verdict};
-use super::style::Style;
-use super::table::{fitted, or_dash};
-use super::units::{age, size};
-use super::visible;
+use super::escape;
+use super::report::{ClusterHealthVerdict, ClusterReport, NodeSummary, ShardSummary, StatusNotice};
+use super::style::TerminalStyle;
+use super::table::{or_dash, table_fitted_to_width};
+use super::units::{format_report_age, format_size};
 use crate::api::cluster::{NodeDetails, NodeState, NodesView, Role};
 
-/// Prints the verdict in one line.
-pub(super) fn headline(report: &Report, style: Style, out: &mut dyn Write) -> io::Result<()> {
+pub(super) fn write_headline(report: &ClusterReport, style: TerminalStyle, out: &mut dyn Write) -> io::Result<()> {
     let colour = match report.verdict {
-        Verdict::Healthy if !report.is_memory_full() => "32",
-        Verdict::Healthy | Verdict::Degraded | Verdict::NotFounded => "33",
-        Verdict::Unavailable | Verdict::Mixed | Verdict::Unreachable => "31",
+        ClusterHealthVerdict::Healthy if !report.is_memory_full() => "32",
+        ClusterHealthVerdict::Healthy | ClusterHealthVerdict::Degraded | ClusterHealthVerdict::NotFounded => "33",
+        ClusterHealthVerdict::Unavailable | ClusterHealthVerdict::Mixed | ClusterHealthVerdict::Unreachable => "31",
     };
-    writeln!(out, "{}", style.paint(colour, &report.headline()))
+    writeln!(out, "{}", style.colorize(colour, &report.headline()))
 }
 
-pub(super) fn status(report: &Report, style: Style, out: &mut dyn Write) -> io::Result<()> {
-    headline(report, style, out)?;
+pub(super) fn write_cluster_status(
+    report: &ClusterReport,
+    style: TerminalStyle,
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    write_headline(report, style, out)?;
     for warning in &report.warnings {
-        let [what, next] = [&warning.what, &warning.next].map(|it| visible::line(it.as_bytes()));
-        writeln!(out, "\n {} {what}\n     fix: {next}", style.paint("33", "warning:"))?;
+        let [what, next] = [&warning.what, &warning.next].map(|it| escape::escape_line(it.as_bytes()));
+        writeln!(out, "\n {} {what}\n     fix: {next}", style.colorize("33", "warning:"))?;
     }
     if !report.notices.is_empty() {
-        write!(out, "\n{}", notices(&report.notices, style))?;
+        write!(out, "\n{}", format_notices(&report.notices, style))?;
     }
     if !report.nodes.is_empty() {
-        writeln!(out, "\n{}", nodes(&report.nodes, style))?;
+        writeln!(out, "\n{}", node_table(&report.nodes, style))?;
     }
     if !report.shards.is_empty() {
-        writeln!(out, "\n{}", shards(&report.shards, style))?;
+        writeln!(out, "\n{}", shard_table(&report.shards, style))?;
     }
     Ok(())
 }
 
 /// Returns the notices, each with its suggested command beside it, or below if that is too wide.
-fn notices(notices: &[Notice], style: Style) -> String {
-    let line = |notice: &Notice, pad: usize| {
+fn format_notices(notices: &[StatusNotice], style: TerminalStyle) -> String {
+    let line = |notice: &StatusNotice, pad: usize| {
         let does = if notice.undoes { "undo:  " } else { "follow:" };
-        format!(" {:pad$}  {does} {}\n", visible::line(notice.what.as_bytes()), notice.next)
+        format!(" {:pad$}  {does} {}\n", escape::escape_line(notice.what.as_bytes()), notice.next)
     };
     let pad = notices.iter().map(|notice| notice.what.chars().count()).max().unwrap_or(0);
     let wide: Vec<String> = notices.iter().map(|notice| line(notice, pad)).collect();
-    let fits =
-        |line: &String| style.width.is_none_or(|width| line.trim_end().chars().count() <= width);
+    let fits = |line: &String| style.width.is_none_or(|width| line.trim_end().chars().count() <= width);
     if wide.iter().all(fits) {
         return wide.concat();
     }
-    let narrow = |notice: &Notice| {
-        let what = visible::line(notice.what.as_bytes());
-        format!(" {what}\n{}", line(&Notice { what: String::new(), ..notice.clone() }, 0))
+    let narrow = |notice: &StatusNotice| {
+        let what = escape::escape_line(notice.what.as_bytes());
+        format!(" {what}\n{}", line(&StatusNotice { what: String::new(), ..notice.clone() }, 0))
     };
     notices.iter().map(narrow).collect()
 }
 
-fn nodes(nodes: &[Node], style: Style) -> String {
-    let row = |node: &Node| {
+fn node_table(nodes: &[NodeSummary], style: TerminalStyle) -> String {
+    let row = |node: &NodeSummary| {
         vec![
             format!("n{}", node.id),
             node.leads.to_string(),
@@ -74,11 +76,11 @@ fn nodes(nodes: &[Node], style: Style) -> String {
         ]
     };
     let header = ["NODE", "LEADS", "HTTP", "PEER", "VERSION", "STATE"];
-    fitted(&header, nodes.iter().map(row).collect(), &["LEADS"], style)
+    table_fitted_to_width(&header, nodes.iter().map(row).collect(), &["LEADS"], style)
 }
 
-pub(super) fn shards(shards: &[Shard], style: Style) -> String {
-    let row = |shard: &Shard| {
+pub(super) fn shard_table(shards: &[ShardSummary], style: TerminalStyle) -> String {
+    let row = |shard: &ShardSummary| {
         vec![
             format!("s{}", shard.id),
             or_dash(shard.leader.map(|node| format!("n{node}"))),
@@ -87,16 +89,16 @@ pub(super) fn shards(shards: &[Shard], style: Style) -> String {
             shard.bytes.to_string(),
             or_dash(shard.last_index.map(|index| index.to_string())),
             shard.term.clone(),
-            behind(&shard.behind),
+            format_replica_lag(&shard.behind),
         ]
     };
     let header = ["SHARD", "LEADER", "VOTERS UP", "KEYS", "BYTES", "LAST", "TERM", "BEHIND"];
     let numbers = ["VOTERS UP", "KEYS", "BYTES", "LAST", "TERM"];
-    fitted(&header, shards.iter().map(row).collect(), &numbers, style)
+    table_fitted_to_width(&header, shards.iter().map(row).collect(), &numbers, style)
 }
 
-/// Prints the replicas of one shard, a line each, and who should have one and is down, or did not answer.
-pub(super) fn shard(shard: &Shard, style: Style, out: &mut dyn Write) -> io::Result<()> {
+/// Prints a shard's replicas, one per line, including those whose node is down or did not respond.
+pub(super) fn write_shard_replicas(shard: &ShardSummary, style: TerminalStyle, out: &mut dyn Write) -> io::Result<()> {
     let led = match shard.leader {
         Some(node) => format!("led by n{node}"),
         None => "without a leader".to_owned(),
@@ -107,8 +109,7 @@ pub(super) fn shard(shard: &Shard, style: Style, out: &mut dyn Write) -> io::Res
     let mut rows = BTreeMap::new();
     for voter in &shard.voters {
         let is_up = shard.voters_up.contains(voter);
-        let mut row =
-            vec![format!("n{voter}"), if is_up { "did not respond" } else { "down" }.to_owned()];
+        let mut row = vec![format!("n{voter}"), if is_up { "did not respond" } else { "down" }.to_owned()];
         row.resize(9, "-".to_owned());
         rows.insert(*voter, row);
     }
@@ -116,7 +117,7 @@ pub(super) fn shard(shard: &Shard, style: Style, out: &mut dyn Write) -> io::Res
         let follows = replica.leader.filter(|leader| leader != node);
         let row = vec![
             format!("n{node}"),
-            role(replica.role).to_owned(),
+            role_name(replica.role).to_owned(),
             number(shard.behind.get(node).copied()),
             number(replica.applied_index),
             number(replica.last_index),
@@ -133,10 +134,10 @@ pub(super) fn shard(shard: &Shard, style: Style, out: &mut dyn Write) -> io::Res
     }
     let header = ["NODE", "ROLE", "BEHIND", "APPLIED", "LAST", "KEYS", "BYTES", "TERM", "WORD"];
     let numbers = ["BEHIND", "APPLIED", "LAST", "KEYS", "BYTES", "TERM"];
-    writeln!(out, "\n{}", fitted(&header, rows.into_values().collect(), &numbers, style))
+    writeln!(out, "\n{}", table_fitted_to_width(&header, rows.into_values().collect(), &numbers, style))
 }
 
-fn role(role: Role) -> &'static str {
+fn role_name(role: Role) -> &'static str {
     match role {
         Role::Leader => "leader",
         Role::Follower => "follower",
@@ -146,35 +147,22 @@ fn role(role: Role) -> &'static str {
     }
 }
 
-/// Says which replicas have entries to catch up with.
-fn behind(behind: &BTreeMap<u32, u64>) -> String {
+fn format_replica_lag(behind: &BTreeMap<u32, u64>) -> String {
     let late = behind.iter().filter(|(_, entries)| **entries > 0);
     let each: Vec<_> = late.map(|(node, entries)| format!("n{node}: {entries}")).collect();
     if each.is_empty() { "-".to_owned() } else { each.join(", ") }
 }
 
-const HEADER: [&str; 12] = [
-    "NODE",
-    "STATE",
-    "ZONE",
-    "REPLICAS",
-    "LEADS",
-    "LAG",
-    "DATA",
-    "DISK FREE",
-    "VERSION",
-    "HTTP",
-    "PEER",
-    "HEARD",
-];
-const NUMBERS: [&str; 5] = ["REPLICAS", "LEADS", "LAG", "DATA", "DISK FREE"];
+const NODE_LIST_HEADER: [&str; 12] =
+    ["NODE", "STATE", "ZONE", "REPLICAS", "LEADS", "LAG", "DATA", "DISK FREE", "VERSION", "HTTP", "PEER", "HEARD"];
+const NUMERIC_COLUMNS: [&str; 5] = ["REPLICAS", "LEADS", "LAG", "DATA", "DISK FREE"];
 
-pub(super) fn node_list(view: &NodesView, style: Style) -> String {
-    let rows = view.nodes.iter().map(node_row).collect();
-    fitted(&HEADER, rows, &NUMBERS, style)
+pub(super) fn node_list_table(view: &NodesView, style: TerminalStyle) -> String {
+    let rows = view.nodes.iter().map(node_list_row).collect();
+    table_fitted_to_width(&NODE_LIST_HEADER, rows, &NUMERIC_COLUMNS, style)
 }
 
-fn node_row(node: &NodeDetails) -> Vec<String> {
+fn node_list_row(node: &NodeDetails) -> Vec<String> {
     let number = |number: Option<u64>| or_dash(number.map(|number| number.to_string()));
     let disk = node.disk_free_bytes.zip(node.disk_total_bytes);
     vec![
@@ -191,12 +179,12 @@ fn node_row(node: &NodeDetails) -> Vec<String> {
         number(node.replicas),
         number(node.leads),
         number(node.lag_entries),
-        or_dash(node.data_bytes.map(size)),
-        or_dash(disk.map(|(free, total)| format!("{} of {}", size(free), size(total)))),
+        or_dash(node.data_bytes.map(format_size)),
+        or_dash(disk.map(|(free, total)| format!("{} of {}", format_size(free), format_size(total)))),
         or_dash(node.version.clone()),
         or_dash(node.view.http.clone()),
         node.view.peer.clone(),
-        heard(node),
+        format_last_contact(node),
     ]
 }
 
@@ -210,9 +198,9 @@ fn phase_name(phase: NodeState, leads_nothing: bool) -> &'static str {
     }
 }
 
-/// Says when the node was heard of, and why it cannot be reached now.
-fn heard(node: &NodeDetails) -> String {
-    let age = age(node.view.heard_ms_ago);
+/// Formats the last contact with the node, and why it is unreachable now.
+fn format_last_contact(node: &NodeDetails) -> String {
+    let age = format_report_age(node.view.heard_ms_ago);
     match &node.view.unreachable {
         Some(unreachable) => format!("{age}; cannot be reached at {}", unreachable.why),
         None => age,

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use super::json::{json_facts, put_bytes};
+use super::escape;
+use super::json::{insert_bytes_field, response_metadata_json};
 use super::skipped::SkippedKeys;
-use super::style::Style;
-use super::table::fitted;
-use super::visible;
+use super::style::TerminalStyle;
+use super::table::table_fitted_to_width;
 use crate::api::bulk::ImportAnswer;
 use crate::api::command::Word;
 use crate::api::duration::format_ms;
@@ -23,14 +23,13 @@ use crate::client::incr::Counted;
 use crate::client::txn::Transacted;
 use crate::exit::Exit;
 
-/// The result of a command about keys.
 #[derive(Clone, Debug)]
-pub enum Data {
-    Counted { key: Vec<u8>, counted: Counted },
-    Transacted(Transacted),
-    Many { keys: Vec<Vec<u8>>, answer: ManyAnswer },
-    Batched { keys: Vec<Vec<u8>>, results: Vec<Item> },
-    Commanded(Commanded),
+pub enum KeyCommandOutput {
+    Incremented { key: Vec<u8>, counted: Counted },
+    Transaction(Transacted),
+    MultiGet { keys: Vec<Vec<u8>>, answer: ManyAnswer },
+    Batch { keys: Vec<Vec<u8>>, results: Vec<Item> },
+    CommandReply(Commanded),
     PrefixDeleted(DeletePrefixAnswer),
     // Without a file, the lines went to standard output.
     Exported { keys: u64, file: Option<PathBuf>, staleness_ms: Option<u64> },
@@ -39,11 +38,11 @@ pub enum Data {
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "most results are a success without remarks")]
-impl Data {
-    pub(super) fn exit(&self) -> Exit {
+impl KeyCommandOutput {
+    pub(super) fn exit_code(&self) -> Exit {
         match self {
-            Self::Transacted(done) if !done.answer.succeeded => Exit::PreconditionFailed,
-            Self::Many { answer, .. } => {
+            Self::Transaction(done) if !done.answer.succeeded => Exit::PreconditionFailed,
+            Self::MultiGet { answer, .. } => {
                 let worst = answer.results.iter().map(|item| item.status).max();
                 match worst {
                     Some(404) => Exit::NotFound,
@@ -52,70 +51,69 @@ impl Data {
                     Some(_) | None => Exit::Done,
                 }
             }
-            Self::Batched { results, .. } => worst(results),
-            Self::Commanded(done) if done.result == Word::Nil => Exit::NotFound,
+            Self::Batch { results, .. } => worst_exit_code(results),
+            Self::CommandReply(done) if done.result == Word::Nil => Exit::NotFound,
             Self::Imported(_, left) if !left.is_empty() => Exit::Unhealthy,
             _ => Exit::Done,
         }
     }
 
-    pub(super) fn remarks(&self) -> Option<String> {
+    pub(super) fn stderr_message(&self) -> Option<String> {
         match self {
-            Self::Transacted(done) if !done.answer.succeeded => {
+            Self::Transaction(done) if !done.answer.succeeded => {
                 Some("a condition failed, so `else` was executed".to_owned())
             }
-            Self::Many { keys, answer } => failed(keys, &answer.results),
-            Self::Batched { keys, results } => failed(keys, results),
+            Self::MultiGet { keys, answer } => describe_failed_items(keys, &answer.results),
+            Self::Batch { keys, results } => describe_failed_items(keys, results),
             Self::Exported { keys, file: None, staleness_ms } => {
-                Some(format!("exported {keys} keys{}", as_of(*staleness_ms)))
+                Some(format!("exported {keys} keys{}", format_staleness_note(*staleness_ms)))
             }
             Self::Listed { answer, .. } if answer.cursor.is_some() => {
                 Some("there are more keys; --limit lists more of them".to_owned())
             }
-            Self::Commanded(done) if done.result == Word::Nil => {
+            Self::CommandReply(done) if done.result == Word::Nil => {
                 Some("the reply is nil: no such key, or it was not changed".to_owned())
             }
-            Self::Imported(_, left) => left.remarks(),
+            Self::Imported(_, left) => left.stderr_message(),
             _ => None,
         }
     }
 
-    pub(super) fn write_table(&self, style: Style, out: &mut dyn Write) -> io::Result<()> {
+    pub(super) fn write_table(&self, style: TerminalStyle, out: &mut dyn Write) -> io::Result<()> {
         match self {
-            Self::Counted { counted, .. } => writeln!(out, "{}", counted.answer.value.0),
-            Self::Transacted(done) => {
+            Self::Incremented { counted, .. } => writeln!(out, "{}", counted.answer.value.0),
+            Self::Transaction(done) => {
                 for result in &done.answer.results {
-                    writeln!(out, "{}", visible::line_at(style.terminal, &line(result)))?;
+                    writeln!(out, "{}", escape::escape_if_terminal(style.is_terminal, &format_op_result(result)))?;
                 }
                 match done.answer.revision {
                     Some(revision) => writeln!(out, "now version \"{}\"", revision.0),
                     None => writeln!(out, "nothing changed"),
                 }
             }
-            Self::Many { keys, answer } => {
-                let row =
-                    |(key, item): (&Vec<u8>, &Item)| vec![visible::line(key), item_line(item)];
+            Self::MultiGet { keys, answer } => {
+                let row = |(key, item): (&Vec<u8>, &Item)| vec![escape::escape_line(key), format_item(item)];
                 let rows = keys.iter().zip(&answer.results).map(row).collect();
-                writeln!(out, "{}", fitted(&["KEY", "VALUE"], rows, &[], style))
+                writeln!(out, "{}", table_fitted_to_width(&["KEY", "VALUE"], rows, &[], style))
             }
-            Self::Batched { keys, results } => {
+            Self::Batch { keys, results } => {
                 let row = |(key, item): (&Vec<u8>, &Item)| {
                     let came = match (&item.result, &item.problem) {
-                        (Some(OpResult::Delete(it)), _) => deleted(it).to_owned(),
-                        (Some(result), _) => line(result),
+                        (Some(OpResult::Delete(it)), _) => describe_delete_result(it).to_owned(),
+                        (Some(result), _) => format_op_result(result),
                         (None, problem) => {
                             let code = problem.as_ref().map(|problem| problem.code.as_str());
                             format!("({})", code.unwrap_or_default())
                         }
                     };
-                    vec![visible::line(key), came]
+                    vec![escape::escape_line(key), came]
                 };
                 let rows = keys.iter().zip(results).map(row).collect();
-                writeln!(out, "{}", fitted(&["KEY", "RESULT"], rows, &[], style))
+                writeln!(out, "{}", table_fitted_to_width(&["KEY", "RESULT"], rows, &[], style))
             }
-            Self::Commanded(done) => words(&done.result).iter().try_for_each(|word| {
+            Self::CommandReply(done) => flatten_reply(&done.result).iter().try_for_each(|word| {
                 match word {
-                    Some(word) if style.terminal => write!(out, "{}", visible::text(word))?,
+                    Some(word) if style.is_terminal => write!(out, "{}", escape::escape_multiline(word))?,
                     Some(word) => out.write_all(word)?,
                     None => write!(out, "(not there)")?,
                 }
@@ -124,37 +122,34 @@ impl Data {
             Self::PrefixDeleted(done) => writeln!(out, "deleted {} keys", done.deleted),
             Self::Exported { file: None, .. } => Ok(()),
             Self::Exported { keys, file: Some(file), staleness_ms } => {
-                let age = as_of(*staleness_ms);
+                let age = format_staleness_note(*staleness_ms);
                 writeln!(out, "exported {keys} keys to {}{age}", file.display())
             }
             Self::Imported(done, _) => {
                 let ImportAnswer { stored, kept, expired, .. } = done;
                 let kept = if 0 < *kept { format!(", {kept} were there") } else { String::new() };
-                let expired =
-                    if 0 < *expired { format!(", {expired} had expired") } else { String::new() };
+                let expired = if 0 < *expired { format!(", {expired} had expired") } else { String::new() };
                 writeln!(out, "imported {stored} keys{kept}{expired}")
             }
-            Self::Listed { answer, values } => write_list(answer, *values, style, out),
+            Self::Listed { answer, values } => write_key_list(answer, *values, style, out),
         }
     }
 
-    pub(super) fn raw(&self) -> Vec<u8> {
+    pub(super) fn to_raw(&self) -> Vec<u8> {
         match self {
-            Self::Counted { counted, .. } => counted.answer.value.0.to_string().into_bytes(),
-            Self::Transacted(done) => {
+            Self::Incremented { counted, .. } => counted.answer.value.0.to_string().into_bytes(),
+            Self::Transaction(done) => {
                 let revision = done.answer.revision.map(|revision| revision.0.to_string());
                 revision.unwrap_or_default().into_bytes()
             }
             // NUL-terminated, because values may contain newlines and text has no NUL.
-            Self::Many { answer, .. } => {
-                answer.results.iter().map(value_bytes).collect::<Vec<_>>().join(&0)
-            }
-            Self::Batched { results, .. } => {
+            Self::MultiGet { answer, .. } => answer.results.iter().map(item_value_bytes).collect::<Vec<_>>().join(&0),
+            Self::Batch { results, .. } => {
                 let lines = results.iter().map(|item| format!("{}\n", item.status));
                 lines.collect::<String>().into_bytes()
             }
-            Self::Commanded(done) => {
-                let words = words(&done.result).into_iter().map(Option::unwrap_or_default);
+            Self::CommandReply(done) => {
+                let words = flatten_reply(&done.result).into_iter().map(Option::unwrap_or_default);
                 words.collect::<Vec<_>>().join(&0)
             }
             Self::PrefixDeleted(done) => done.deleted.to_string().into_bytes(),
@@ -162,29 +157,29 @@ impl Data {
             Self::Exported { keys, .. } => keys.to_string().into_bytes(),
             Self::Imported(done, _) => done.stored.to_string().into_bytes(),
             Self::Listed { answer, .. } => {
-                let key = |item: &ListItem| bytes_of(item.key.as_ref(), item.key64.as_ref());
+                let key = |item: &ListItem| decode_text_or_base64(item.key.as_ref(), item.key64.as_ref());
                 answer.items.iter().flat_map(|item| [key(item), b"\n".to_vec()].concat()).collect()
             }
         }
     }
 
-    pub(super) fn json(&self) -> Value {
+    pub(super) fn to_json(&self) -> Value {
         match self {
-            Self::Counted { key, counted } => {
+            Self::Incremented { key, counted } => {
                 let mut object = json!(counted.answer);
-                object["facts"] = json_facts(&counted.facts);
-                put_bytes(&mut object, "key", key);
+                object["facts"] = response_metadata_json(&counted.facts);
+                insert_bytes_field(&mut object, "key", key);
                 object
             }
-            Self::Transacted(done) => {
+            Self::Transaction(done) => {
                 let mut object = json!(done.answer);
-                object["facts"] = json_facts(&done.facts);
+                object["facts"] = response_metadata_json(&done.facts);
                 object
             }
-            Self::Many { keys, answer } => json_items(keys, &answer.results),
-            Self::Batched { keys, results } => json_items(keys, results),
-            Self::Commanded(done) => {
-                json!({ "result": done.result, "facts": json_facts(&done.facts) })
+            Self::MultiGet { keys, answer } => items_to_json(keys, &answer.results),
+            Self::Batch { keys, results } => items_to_json(keys, results),
+            Self::CommandReply(done) => {
+                json!({ "result": done.result, "facts": response_metadata_json(&done.facts) })
             }
             Self::PrefixDeleted(done) => json!(done),
             // What was exported is on standard output.
@@ -208,15 +203,14 @@ impl Data {
     }
 }
 
-/// Says how old an export is, where it is stale.
-fn as_of(staleness_ms: Option<u64>) -> String {
+fn format_staleness_note(staleness_ms: Option<u64>) -> String {
     let said = |ms| format!("; writes from the last {} before it may be missing", format_ms(ms));
     staleness_ms.map(said).unwrap_or_default()
 }
 
 /// Flattens a reply. A top-level nil has no parts; inside a list it keeps its position.
-fn words(word: &Word) -> Vec<Option<Vec<u8>>> {
-    let part = |word: &Word| if *word == Word::Nil { vec![None] } else { words(word) };
+fn flatten_reply(word: &Word) -> Vec<Option<Vec<u8>>> {
+    let part = |word: &Word| if *word == Word::Nil { vec![None] } else { flatten_reply(word) };
     match word {
         Word::List(list) => list.iter().flat_map(part).collect(),
         Word::Nil => Vec::new(),
@@ -224,8 +218,8 @@ fn words(word: &Word) -> Vec<Option<Vec<u8>>> {
     }
 }
 
-/// Returns the exit code where many operations were executed: an unknown outcome is worst.
-fn worst(results: &[Item]) -> Exit {
+/// An unknown outcome is worst.
+fn worst_exit_code(results: &[Item]) -> Exit {
     if results.iter().any(|item| item.outcome == ItemOutcome::Unknown) {
         return Exit::OutcomeUnknown;
     }
@@ -238,29 +232,26 @@ fn worst(results: &[Item]) -> Exit {
     results.iter().map(of).max_by_key(|exit| *exit as u8).unwrap_or(Exit::Done)
 }
 
-/// Returns why some of many failed, if they did.
-fn failed(keys: &[Vec<u8>], results: &[Item]) -> Option<String> {
+fn describe_failed_items(keys: &[Vec<u8>], results: &[Item]) -> Option<String> {
     let failed = keys.iter().zip(results).filter_map(|(key, item)| {
         let problem = item.problem.as_ref()?;
-        Some(format!("{}: {}", visible::line(key), problem.detail))
+        Some(format!("{}: {}", escape::escape_line(key), problem.detail))
     });
     let failed: Vec<_> = failed.collect();
     (!failed.is_empty()).then(|| failed.join("\n"))
 }
 
-/// Returns the result of many, each with its key.
-fn json_items(keys: &[Vec<u8>], results: &[Item]) -> Value {
+fn items_to_json(keys: &[Vec<u8>], results: &[Item]) -> Value {
     let item = |(key, item): (&Vec<u8>, &Item)| {
         let mut object = json!(item);
-        put_bytes(&mut object, "key", key);
+        insert_bytes_field(&mut object, "key", key);
         object
     };
     let results: Vec<_> = keys.iter().zip(results).map(item).collect();
     json!({ "results": results })
 }
 
-/// Returns a text, or the base64url of what is none, for display.
-fn text_or_base64(text: Option<&String>, base64: Option<&String>) -> String {
+fn display_text_or_base64(text: Option<&String>, base64: Option<&String>) -> String {
     match (text, base64) {
         (Some(text), _) => text.clone(),
         (None, Some(base64)) => format!("{base64} (base64url)"),
@@ -268,26 +259,25 @@ fn text_or_base64(text: Option<&String>, base64: Option<&String>) -> String {
     }
 }
 
-/// Returns the bytes that an answer has as text or as base64url. None stand for nothing.
-pub(crate) fn bytes_of(text: Option<&String>, base64: Option<&String>) -> Vec<u8> {
+/// Empty if neither is given.
+pub(crate) fn decode_text_or_base64(text: Option<&String>, base64: Option<&String>) -> Vec<u8> {
     match (text, base64) {
         (Some(text), _) => text.clone().into_bytes(),
         (None, base64) => base64.and_then(|it| from_key64(it.as_bytes())).unwrap_or_default(),
     }
 }
 
-/// Returns the value that was read of one of many keys. Where there is none it is empty.
-fn value_bytes(item: &Item) -> Vec<u8> {
+/// Empty if there is no value.
+fn item_value_bytes(item: &Item) -> Vec<u8> {
     match &item.result {
         Some(OpResult::Get(GetResult { value, value64, .. })) => {
-            bytes_of(value.as_ref(), value64.as_ref())
+            decode_text_or_base64(value.as_ref(), value64.as_ref())
         }
         Some(_) | None => Vec::new(),
     }
 }
 
-/// Returns what was read of one of many keys, for display.
-fn item_line(item: &Item) -> String {
+fn format_item(item: &Item) -> String {
     match (&item.result, &item.problem) {
         (Some(OpResult::Get(GetResult { value: Some(text), .. })), _) => text.clone(),
         (Some(OpResult::Get(GetResult { value64: Some(base64), .. })), _) => {
@@ -298,41 +288,35 @@ fn item_line(item: &Item) -> String {
     }
 }
 
-fn deleted(result: &DeleteResult) -> &'static str {
+fn describe_delete_result(result: &DeleteResult) -> &'static str {
     if result.existed { "deleted" } else { "was not there" }
 }
 
-/// Returns the result of one operation, for display.
-fn line(result: &OpResult) -> String {
+fn format_op_result(result: &OpResult) -> String {
     match result {
         OpResult::Get(GetResult { found: false, .. }) => "get     not found".to_owned(),
         OpResult::Get(GetResult { value, value64, .. }) => {
-            format!("get     {}", text_or_base64(value.as_ref(), value64.as_ref()))
+            format!("get     {}", display_text_or_base64(value.as_ref(), value64.as_ref()))
         }
         OpResult::Put(put) if put.created => "put     created".to_owned(),
         OpResult::Put(_) => "put     replaced".to_owned(),
-        OpResult::Delete(delete) => format!("delete  {}", deleted(delete)),
+        OpResult::Delete(delete) => format!("delete  {}", describe_delete_result(delete)),
         OpResult::Incr(incr) => format!("incr    {}", incr.value.0),
     }
 }
 
 /// Writes keys, each on a line of its own, or beside their values.
-fn write_list(
-    answer: &ListAnswer,
-    values: bool,
-    style: Style,
-    out: &mut dyn Write,
-) -> io::Result<()> {
-    let key = |item: &ListItem| text_or_base64(item.key.as_ref(), item.key64.as_ref());
-    let items = answer.items.iter();
+fn write_key_list(response: &ListAnswer, values: bool, style: TerminalStyle, out: &mut dyn Write) -> io::Result<()> {
+    let key = |item: &ListItem| display_text_or_base64(item.key.as_ref(), item.key64.as_ref());
+    let items = response.items.iter();
     if !values {
         let mut keys = items.map(key);
-        return keys.try_for_each(|it| writeln!(out, "{}", visible::line_at(style.terminal, &it)));
+        return keys.try_for_each(|it| writeln!(out, "{}", escape::escape_if_terminal(style.is_terminal, &it)));
     }
     let value = |item: &ListItem| match &item.kind {
         Some(kind) => format!("({kind})"),
-        None => text_or_base64(item.value.as_ref(), item.value64.as_ref()),
+        None => display_text_or_base64(item.value.as_ref(), item.value64.as_ref()),
     };
     let rows = items.map(|item| vec![key(item), value(item)]).collect();
-    writeln!(out, "{}", fitted(&["KEY", "VALUE"], rows, &[], style))
+    writeln!(out, "{}", table_fitted_to_width(&["KEY", "VALUE"], rows, &[], style))
 }

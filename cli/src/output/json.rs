@@ -6,7 +6,7 @@ use crate::api::key::{Shown, shown};
 use crate::client::kv::Facts;
 
 /// Revisions are strings: JSON readers lose digits of large numbers.
-pub(super) fn json_facts(facts: &Facts) -> Value {
+pub(super) fn response_metadata_json(facts: &Facts) -> Value {
     json!({
         "shard": facts.shard,
         "node": facts.node,
@@ -21,7 +21,7 @@ pub(super) fn json_facts(facts: &Facts) -> Value {
 }
 
 /// Adds bytes under `name`, or as base64url under `name` and 64 where they are not UTF-8.
-pub(super) fn put_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
+pub(super) fn insert_bytes_field(object: &mut Value, name: &str, bytes: &[u8]) {
     match shown(bytes) {
         Shown::Text(text) => object[name] = json!(text),
         Shown::Base64(text) => object[format!("{name}64")] = json!(text),

@@ -5,75 +5,74 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::style::Style;
-use super::table::{fitted, or_dash};
-use super::units::{size, utc};
+use super::style::TerminalStyle;
+use super::table::{or_dash, table_fitted_to_width};
+use super::units::{format_size, format_utc};
 use crate::api::membership::{Already, Kind, Operation, Plan, PlannedChange, State};
 use crate::client::membership::Change;
 use crate::exit::Exit;
 
-/// The result of a command that changes who belongs to the cluster.
 #[derive(Clone, Debug)]
-pub enum Membership {
+pub enum MembershipOutput {
     Planned { change: Change, plan: Plan },
-    Already(Already),
+    AlreadyDone(Already),
     // `waited`: its end was waited for, so one that still runs has timed out.
-    Asked { operation: Operation, waited: bool },
+    Started { operation: Operation, waited: bool },
     History(Vec<Operation>),
 }
 
-impl Membership {
-    pub(super) fn exit(&self) -> Exit {
+impl MembershipOutput {
+    pub(super) fn exit_code(&self) -> Exit {
         match self {
             Self::Planned { plan, .. } if !plan.blocked.is_empty() => Exit::Refused,
-            Self::Asked { operation, waited } => match operation.state {
+            Self::Started { operation, waited } => match operation.state {
                 State::Running if *waited => Exit::WaitDeadline,
                 State::Running | State::Done => Exit::Done,
                 State::Failed => Exit::Unavailable,
             },
-            Self::Planned { .. } | Self::Already(_) | Self::History(_) => Exit::Done,
+            Self::Planned { .. } | Self::AlreadyDone(_) | Self::History(_) => Exit::Done,
         }
     }
 
-    pub(super) fn remarks(&self) -> Option<String> {
+    pub(super) fn stderr_message(&self) -> Option<String> {
         match self {
-            Self::Already(already) => {
-                let mut lines = already.operation.as_ref().map(warnings).unwrap_or_default();
+            Self::AlreadyDone(already) => {
+                let mut lines = already.operation.as_ref().map(operation_warnings).unwrap_or_default();
                 lines.push("nothing was changed".to_owned());
                 Some(lines.join("\n"))
             }
-            Self::Asked { operation, .. } => {
+            Self::Started { operation, .. } => {
                 let lines: Vec<_> =
-                    warnings(operation).into_iter().chain(next(operation)).collect();
+                    operation_warnings(operation).into_iter().chain(next_step_hint(operation)).collect();
                 Some(lines.join("\n")).filter(|lines| !lines.is_empty())
             }
             Self::Planned { .. } | Self::History(_) => None,
         }
     }
 
-    pub(super) fn write_table(&self, style: Style, out: &mut dyn Write) -> io::Result<()> {
+    pub(super) fn write_table(&self, style: TerminalStyle, out: &mut dyn Write) -> io::Result<()> {
         match self {
             Self::Planned { change, plan } => write_plan(change, plan, style, out),
-            Self::Already(already) => writeln!(out, "{}", already.why),
-            Self::Asked { operation, .. } => {
+            Self::AlreadyDone(already) => writeln!(out, "{}", already.why),
+            Self::Started { operation, .. } => {
                 let moves = operation.kind != Kind::Drain && 0 < operation.changes_made;
-                let took = took(operation).filter(|_| moves);
-                let changes = counted(operation.changes_made as usize, "change");
-                let took = took.map(|took| format!(" ({changes} in {})", lasting(took)));
-                writeln!(out, "{}{}", sentence(operation), took.unwrap_or_default())
+                let took = operation_duration(operation).filter(|_| moves);
+                let changes = format_count(operation.changes_made as usize, "change");
+                let took = took.map(|took| format!(" ({changes} in {})", format_duration(took)));
+                writeln!(out, "{}{}", describe_operation_state(operation), took.unwrap_or_default())
             }
             Self::History(operations) if operations.is_empty() => {
                 writeln!(out, "this cluster has no operations yet")
             }
-            Self::History(operations) => writeln!(out, "{}", history(operations, style)),
+            Self::History(operations) => writeln!(out, "{}", operation_history_table(operations, style)),
         }
     }
 
-    pub(super) fn raw(&self) -> Vec<u8> {
+    pub(super) fn to_raw(&self) -> Vec<u8> {
         match self {
             Self::Planned { plan, .. } => plan.version.to_string().into_bytes(),
-            Self::Asked { operation, .. } => operation.id.to_string().into_bytes(),
-            Self::Already(already) => {
+            Self::Started { operation, .. } => operation.id.to_string().into_bytes(),
+            Self::AlreadyDone(already) => {
                 let operation = already.operation.as_ref();
                 operation.map(|it| it.id.to_string()).unwrap_or_default().into_bytes()
             }
@@ -84,18 +83,17 @@ impl Membership {
         }
     }
 
-    pub(super) fn json(&self) -> Value {
+    pub(super) fn to_json(&self) -> Value {
         match self {
             Self::Planned { plan, .. } => json!(plan),
-            Self::Asked { operation, .. } => json!(operation),
-            Self::Already(already) => json!({ "already": already }),
+            Self::Started { operation, .. } => json!(operation),
+            Self::AlreadyDone(already) => json!({ "already": already }),
             Self::History(operations) => json!({ "operations": operations }),
         }
     }
 }
 
-/// Says what an operator does next.
-fn next(operation: &Operation) -> Option<String> {
+fn next_step_hint(operation: &Operation) -> Option<String> {
     let node = operation.node.unwrap_or_default();
     match (operation.state, operation.kind) {
         (State::Running, _) => {
@@ -112,31 +110,26 @@ fn next(operation: &Operation) -> Option<String> {
         }
         // The new one may be at the same place.
         (State::Done, Kind::Replace) => Some("the removed node exits automatically".into()),
-        (State::Done, Kind::Drain) if operation.warnings.is_empty() => Some(format!(
-            "you can stop it now; `steadfast node undrain {node}` returns it to service"
-        )),
-        (State::Done, Kind::Drain) => {
-            Some(format!("`steadfast node undrain {node}` cancels the drain"))
+        (State::Done, Kind::Drain) if operation.warnings.is_empty() => {
+            Some(format!("you can stop it now; `steadfast node undrain {node}` returns it to service"))
         }
-        (State::Done, Kind::Pause) => {
-            Some("`steadfast placement resume` lets replicas move again".into())
-        }
+        (State::Done, Kind::Drain) => Some(format!("`steadfast node undrain {node}` cancels the drain")),
+        (State::Done, Kind::Pause) => Some("`steadfast placement resume` lets replicas move again".into()),
         (State::Failed, _) => Some("the cluster is unchanged".into()),
         (State::Done, Kind::Add | Kind::Undrain | Kind::Resume) => None,
     }
 }
 
-/// Says how much of an operation is left, where that is known.
-pub(super) fn remaining(operation: &Operation) -> Option<String> {
+pub(super) fn describe_remaining_work(operation: &Operation) -> Option<String> {
     let changes = operation.changes_left;
     let bytes = match operation.bytes_left {
         0 => String::new(),
-        bytes => format!(" and {}", size(bytes)),
+        bytes => format!(" and {}", format_size(bytes)),
     };
-    (0 < changes).then(|| format!("{}{bytes}", counted(changes as usize, "change")))
+    (0 < changes).then(|| format!("{}{bytes}", format_count(changes as usize, "change")))
 }
 
-pub(crate) fn question(change: &Change) -> String {
+pub(crate) fn confirmation_prompt(change: &Change) -> String {
     match change {
         Change::Add { peer } => format!("Add the node at {peer}?"),
         Change::Replace { node, peer } => {
@@ -150,12 +143,11 @@ pub(crate) fn question(change: &Change) -> String {
     }
 }
 
-/// Says how an operation stands.
-pub(crate) fn sentence(operation: &Operation) -> String {
+pub(crate) fn describe_operation_state(operation: &Operation) -> String {
     let name = |node: Option<u32>| node.map_or_else(|| "?".to_owned(), |node| format!("n{node}"));
     let (node, old) = (name(operation.node), name(operation.replaces));
     if let Some(why) = &operation.failed {
-        return format!("{} failed: {why}", what(operation));
+        return format!("{} failed: {why}", operation_title(operation));
     }
     let done = operation.state == State::Done;
     match operation.kind {
@@ -173,8 +165,7 @@ pub(crate) fn sentence(operation: &Operation) -> String {
     }
 }
 
-/// Names an operation in a few words.
-fn what(operation: &Operation) -> String {
+fn operation_title(operation: &Operation) -> String {
     let name = |node: Option<u32>| node.map(|node| format!(" n{node}")).unwrap_or_default();
     let (node, old) = (name(operation.node), name(operation.replaces));
     match operation.kind {
@@ -188,11 +179,11 @@ fn what(operation: &Operation) -> String {
     }
 }
 
-fn warnings(operation: &Operation) -> Vec<String> {
+fn operation_warnings(operation: &Operation) -> Vec<String> {
     operation.warnings.iter().map(|it| format!("warning: {it}")).collect()
 }
 
-fn write_plan(change: &Change, plan: &Plan, style: Style, out: &mut dyn Write) -> io::Result<()> {
+fn write_plan(change: &Change, plan: &Plan, style: TerminalStyle, out: &mut dyn Write) -> io::Result<()> {
     // Most shards are refused for the same reason.
     for same in plan.blocked.chunk_by(|one, next| one.why == next.why) {
         let shards: Vec<_> = same.iter().map(|blocked| format!("s{}", blocked.shard)).collect();
@@ -207,22 +198,16 @@ fn write_plan(change: &Change, plan: &Plan, style: Style, out: &mut dyn Write) -
     if let Some(already) = &plan.already {
         writeln!(out, "{}; there is nothing to do", already.why)?;
     } else {
-        write_changes(change, plan, style, out)?;
+        write_planned_changes(change, plan, style, out)?;
     }
     plan.warnings.iter().try_for_each(|warning| writeln!(out, "warning: {warning}"))
 }
 
-fn write_changes(
-    change: &Change,
-    plan: &Plan,
-    style: Style,
-    out: &mut dyn Write,
-) -> io::Result<()> {
+fn write_planned_changes(change: &Change, plan: &Plan, style: TerminalStyle, out: &mut dyn Write) -> io::Result<()> {
     if plan.changes.is_empty() {
-        return writeln!(out, "{}", without_changes(change));
+        return writeln!(out, "{}", describe_moveless_change(change));
     }
-    let names =
-        |nodes: &[u32]| nodes.iter().map(|node| format!("n{node}")).collect::<Vec<_>>().join(" ");
+    let names = |nodes: &[u32]| nodes.iter().map(|node| format!("n{node}")).collect::<Vec<_>>().join(" ");
     let row = |change: &PlannedChange| {
         vec![
             format!("s{}", change.shard),
@@ -230,18 +215,18 @@ fn write_changes(
             names(&change.to),
             format!("{}/{}", change.reachable, change.to.len()),
             change.can_lose.to_string(),
-            size(change.bytes),
+            format_size(change.bytes),
         ]
     };
     let header = ["SHARD", "VOTERS", "VOTERS THEN", "REACHABLE", "CAN LOSE", "SENDS"];
     let rows = plan.changes.iter().map(row).collect();
-    writeln!(out, "{}", fitted(&header, rows, &["REACHABLE", "CAN LOSE", "SENDS"], style))?;
+    writeln!(out, "{}", table_fitted_to_width(&header, rows, &["REACHABLE", "CAN LOSE", "SENDS"], style))?;
     let bytes = plan.changes.iter().map(|change| change.bytes).sum();
-    writeln!(out, "\n{}, {} to send", counted(plan.changes.len(), "change"), size(bytes))
+    writeln!(out, "\n{}, {} to send", format_count(plan.changes.len(), "change"), format_size(bytes))
 }
 
-/// Says what comes of a change that moves no replica.
-fn without_changes(change: &Change) -> &'static str {
+/// Describes the effect of a change that moves no replica.
+fn describe_moveless_change(change: &Change) -> &'static str {
     match change {
         Change::Drain { .. } => "no replica moves: only leadership is transferred",
         Change::Pause => "no replica moves until placement is resumed",
@@ -253,13 +238,13 @@ fn without_changes(change: &Change) -> &'static str {
     }
 }
 
-fn history(operations: &[Operation], style: Style) -> String {
+fn operation_history_table(operations: &[Operation], style: TerminalStyle) -> String {
     let row = |it: &Operation| {
-        let took = took(it).map(lasting);
+        let took = operation_duration(it).map(format_duration);
         vec![
             it.id.to_string(),
-            what(it),
-            utc(it.begun_ms),
+            operation_title(it),
+            format_utc(it.begun_ms),
             or_dash(took),
             it.changes_made.to_string(),
             it.by.clone(),
@@ -274,22 +259,21 @@ fn history(operations: &[Operation], style: Style) -> String {
     };
     let header = ["ID", "WHAT", "STARTED (UTC)", "TOOK", "CHANGES", "BY", "REASON", "STATE"];
     let rows = operations.iter().map(row).collect();
-    fitted(&header, rows, &["ID", "TOOK", "CHANGES"], style)
+    table_fitted_to_width(&header, rows, &["ID", "TOOK", "CHANGES"], style)
 }
 
-/// Returns how long an operation took, once it has ended.
-fn took(operation: &Operation) -> Option<Duration> {
+fn operation_duration(operation: &Operation) -> Option<Duration> {
     let ended_ms = operation.ended_ms?;
     Some(Duration::from_millis(ended_ms.saturating_sub(operation.begun_ms)))
 }
 
-fn lasting(time: Duration) -> String {
+fn format_duration(time: Duration) -> String {
     match time.as_secs() {
         0..60 => format!("{:.1}s", time.as_secs_f64()),
         s => format!("{}m{:02}s", s / 60, s % 60),
     }
 }
 
-fn counted(count: usize, noun: &str) -> String {
+fn format_count(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

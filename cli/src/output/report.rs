@@ -17,10 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use super::membership::{remaining, sentence};
+use super::membership::{describe_operation_state, describe_remaining_work};
 use crate::api::cluster::{
-    ClusterView, NodeState, NodeView, Position, ReplicaDetails, Role, ShardView, ShardsView,
-    Warning,
+    ClusterView, NodeState, NodeView, Position, ReplicaDetails, Role, ShardView, ShardsView, Warning,
 };
 use crate::api::membership::{Kind, Operation, State};
 
@@ -40,9 +39,9 @@ pub struct EndpointReport {
 
 /// The cluster's status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Report {
+pub struct ClusterReport {
     /// The verdict in one word.
-    pub verdict: Verdict,
+    pub verdict: ClusterHealthVerdict,
     /// The cluster, if one was found.
     pub cluster: Option<String>,
     /// How many more nodes may go down before a shard loses its majority.
@@ -50,13 +49,13 @@ pub struct Report {
     /// What an operator should fix, the most urgent first.
     pub warnings: Vec<Warning>,
     /// Running operations and standing settings.
-    pub notices: Vec<Notice>,
+    pub notices: Vec<StatusNotice>,
     /// Its nodes, by id.
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<NodeSummary>,
     /// Its shards, by id.
-    pub shards: Vec<Shard>,
+    pub shards: Vec<ShardSummary>,
     /// Endpoints that did not respond, with the reasons.
-    pub silent: Vec<Silent>,
+    pub silent: Vec<UnresponsiveEndpoint>,
     /// Whether rebalancing is paused.
     pub paused: bool,
     /// The endpoint whose node has the newest map of the cluster.
@@ -67,7 +66,7 @@ pub struct Report {
 /// How the cluster is, in one word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Verdict {
+pub enum ClusterHealthVerdict {
     /// Every node is up and ready, and every shard is led.
     Healthy,
     /// Every shard is led, but something is down or catching up, so fault tolerance is reduced.
@@ -82,7 +81,7 @@ pub enum Verdict {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Node {
+pub struct NodeSummary {
     pub id: u32,
     /// Whether it answered, or was heard of just now.
     pub up: bool,
@@ -107,7 +106,7 @@ pub struct Node {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Shard {
+pub struct ShardSummary {
     pub id: u32,
     /// The node that leads it, confirmed by a majority just now.
     pub leader: Option<u32>,
@@ -122,7 +121,7 @@ pub struct Shard {
     /// For each node that answered, how many entries it still has to apply to reach that.
     pub behind: BTreeMap<u32, u64>,
     /// For each node that answered, what its replica is.
-    pub replicas: BTreeMap<u32, Replica>,
+    pub replicas: BTreeMap<u32, ReplicaSummary>,
     /// Keys at the most advanced replica.
     pub keys: u64,
     /// Bytes at the most advanced replica.
@@ -131,7 +130,7 @@ pub struct Shard {
 
 /// A replica, as it reports itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Replica {
+pub struct ReplicaSummary {
     pub role: Role,
     /// The leader, as it knows it.
     pub leader: Option<u32>,
@@ -146,7 +145,7 @@ pub struct Replica {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Silent {
+pub struct UnresponsiveEndpoint {
     pub endpoint: String,
     pub why: String,
 }
@@ -154,16 +153,15 @@ pub struct Silent {
 /// What a cluster can be waited to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
-pub enum Goal {
+pub enum WaitGoal {
     /// Every node is up and ready, and every shard has a leader
     Healthy,
     /// Every shard has a leader
     Leader,
 }
 
-impl Report {
-    /// Merges the views of the endpoints.
-    pub fn of(witnesses: Vec<EndpointReport>) -> Self {
+impl ClusterReport {
+    pub fn from_endpoint_reports(witnesses: Vec<EndpointReport>) -> Self {
         Self::with_peer_reports(witnesses, &[])
     }
 
@@ -175,7 +173,7 @@ impl Report {
         let mut newest = None;
         for EndpointReport { endpoint, view } in witnesses {
             match view {
-                Err(why) => silent.push(Silent { endpoint, why }),
+                Err(why) => silent.push(UnresponsiveEndpoint { endpoint, why }),
                 Ok(view) => match (&view.cluster, view.node) {
                     (Some(cluster), Some(node)) => {
                         newest = newest.max(Some((view.map_version, view.paused, endpoint)));
@@ -187,47 +185,35 @@ impl Report {
         }
         let clusters: BTreeSet<_> = views.keys().map(|(cluster, _)| cluster.clone()).collect();
         let views: Vec<_> = views.into_values().collect();
-        let mut nodes = nodes(&views);
-        let shards = shards(&views, &nodes, heard);
+        let mut nodes = summarize_nodes(&views);
+        let shards = summarize_shards(&views, &nodes, heard);
         for node in &mut nodes {
             node.leads = shards.iter().filter(|shard| shard.leader == Some(node.id)).count();
         }
         let (_, paused, newest) = newest.unwrap_or_default();
-        let can_lose = shards.iter().map(|shard| shard.can_lose(&nodes)).min().unwrap_or(0);
+        let can_lose = shards.iter().map(|shard| shard.tolerated_failures(&nodes)).min().unwrap_or(0);
         let verdict = match (clusters.len(), strangers) {
-            (0, 0) => Verdict::Unreachable,
-            (0, _) => Verdict::NotFounded,
-            (1, _) => verdict(&nodes, &shards),
-            _ => Verdict::Mixed,
+            (0, 0) => ClusterHealthVerdict::Unreachable,
+            (0, _) => ClusterHealthVerdict::NotFounded,
+            (1, _) => cluster_verdict(&nodes, &shards),
+            _ => ClusterHealthVerdict::Mixed,
         };
-        let notices = notices(&nodes, paused, &[]);
+        let notices = collect_notices(&nodes, paused, &[]);
         let newest = Some(newest).filter(|_| !clusters.is_empty());
         let cluster = clusters.first().cloned();
-        let warnings = warnings(&views);
-        Self {
-            verdict,
-            cluster,
-            can_lose,
-            warnings,
-            notices,
-            nodes,
-            shards,
-            silent,
-            paused,
-            newest,
-        }
+        let warnings = merge_warnings(&views);
+        Self { verdict, cluster, can_lose, warnings, notices, nodes, shards, silent, paused, newest }
     }
 
     /// Adds the reasons and progress of recent operations, given oldest first.
-    pub(crate) fn add_operations(&mut self, operations: &[Operation]) {
-        self.notices = notices(&self.nodes, self.paused, operations);
+    pub(crate) fn add_operation_notices(&mut self, operations: &[Operation]) {
+        self.notices = collect_notices(&self.nodes, self.paused, operations);
     }
 
     pub(super) fn is_memory_full(&self) -> bool {
         self.warnings.iter().any(|warning| warning.code == Warning::MEMORY_FULL)
     }
 
-    /// Returns the verdict in one line.
     pub fn headline(&self) -> String {
         let joined = || self.nodes.iter().filter(|node| node.phase != NodeState::Joining);
         let well = joined().filter(|node| node.well).count();
@@ -249,53 +235,51 @@ impl Report {
         };
         let full = if self.is_memory_full() { "; memory is full" } else { "" };
         match self.verdict {
-            Verdict::Healthy => format!("healthy: {counts}, {lose}{full}"),
-            Verdict::Degraded => format!("degraded: {counts}{halted}, {lose}{full}"),
-            Verdict::Unavailable => {
+            ClusterHealthVerdict::Healthy => format!("healthy: {counts}, {lose}{full}"),
+            ClusterHealthVerdict::Degraded => format!("degraded: {counts}{halted}, {lose}{full}"),
+            ClusterHealthVerdict::Unavailable => {
                 format!("unavailable: {counts}; a shard without a leader serves no keys")
             }
-            Verdict::NotFounded => {
+            ClusterHealthVerdict::NotFounded => {
                 // Scripts match on the words before the colon.
                 "not founded: the nodes that responded belong to no cluster yet; run \
                                     `steadfast cluster init --node PEER_HOST:PORT ...`"
                     .to_owned()
             }
-            Verdict::Mixed => "mixed: the endpoints belong to different clusters; choose one \
+            ClusterHealthVerdict::Mixed => "mixed: the endpoints belong to different clusters; choose one \
                                cluster with --endpoint"
                 .to_owned(),
-            Verdict::Unreachable => {
-                "unreachable: no endpoint responded; set one with --endpoint http://HOST:PORT"
-                    .to_owned()
+            ClusterHealthVerdict::Unreachable => {
+                "unreachable: no endpoint responded; set one with --endpoint http://HOST:PORT".to_owned()
             }
         }
     }
 
-    /// Returns whether the cluster meets the goal.
-    pub fn meets(&self, goal: Goal) -> bool {
+    pub fn meets_goal(&self, goal: WaitGoal) -> bool {
         match goal {
-            Goal::Healthy => self.verdict == Verdict::Healthy,
-            Goal::Leader => matches!(self.verdict, Verdict::Healthy | Verdict::Degraded),
+            WaitGoal::Healthy => self.verdict == ClusterHealthVerdict::Healthy,
+            WaitGoal::Leader => matches!(self.verdict, ClusterHealthVerdict::Healthy | ClusterHealthVerdict::Degraded),
         }
     }
 
-    /// Returns what is still missing for the goal.
-    pub fn missing(&self, goal: Goal) -> Vec<String> {
-        if !matches!(self.verdict, Verdict::Healthy | Verdict::Degraded | Verdict::Unavailable) {
+    pub fn unmet_conditions(&self, goal: WaitGoal) -> Vec<String> {
+        if !matches!(
+            self.verdict,
+            ClusterHealthVerdict::Healthy | ClusterHealthVerdict::Degraded | ClusterHealthVerdict::Unavailable
+        ) {
             return vec![self.headline()];
         }
         let unled = self.shards.iter().filter(|shard| shard.leader.is_none());
-        let mut missing: Vec<_> =
-            unled.map(|shard| format!("shard s{} has no leader", shard.id)).collect();
+        let mut missing: Vec<_> = unled.map(|shard| format!("shard s{} has no leader", shard.id)).collect();
         if self.shards.is_empty() {
             missing.push("no responding node has a replica of any shard".to_owned());
         }
-        if goal == Goal::Healthy {
+        if goal == WaitGoal::Healthy {
             let unwell = self.nodes.iter().filter(|node| !node.well);
             missing.extend(unwell.map(|node| format!("node n{} is {}", node.id, node.state)));
             let halted = self.shards.iter().flat_map(|shard| {
-                let halted = |(_, replica): &(&u32, &Replica)| replica.role == Role::Halted;
-                let named =
-                    |(node, _)| format!("the replica of shard s{} on n{node} halted", shard.id);
+                let halted = |(_, replica): &(&u32, &ReplicaSummary)| replica.role == Role::Halted;
+                let named = |(node, _)| format!("the replica of shard s{} on n{node} halted", shard.id);
                 shard.replicas.iter().filter(halted).map(named)
             });
             missing.extend(halted);
@@ -304,28 +288,28 @@ impl Report {
     }
 }
 
-impl Shard {
+impl ShardSummary {
     /// Returns how many of its voters may go down before it loses its majority.
-    fn can_lose(&self, nodes: &[Node]) -> usize {
+    fn tolerated_failures(&self, nodes: &[NodeSummary]) -> usize {
         let majority = self.voters.len() / 2 + 1;
         let is_well = |id: &u32| nodes.iter().any(|node| node.id == *id && node.well);
         self.voters_up.iter().filter(|id| is_well(id)).count().saturating_sub(majority)
     }
 }
 
-fn verdict(nodes: &[Node], shards: &[Shard]) -> Verdict {
+fn cluster_verdict(nodes: &[NodeSummary], shards: &[ShardSummary]) -> ClusterHealthVerdict {
     if shards.is_empty() || shards.iter().any(|shard| shard.leader.is_none()) {
-        return Verdict::Unavailable;
+        return ClusterHealthVerdict::Unavailable;
     }
     let all_vote = shards.iter().all(|shard| shard.voters_up.len() == shard.voters.len());
     // A node that has not joined yet does not count as down.
-    let is_well = |node: &Node| node.phase == NodeState::Joining || node.well;
+    let is_well = |node: &NodeSummary| node.phase == NodeState::Joining || node.well;
     let all_well = nodes.iter().all(is_well);
-    if all_vote && all_well { Verdict::Healthy } else { Verdict::Degraded }
+    if all_vote && all_well { ClusterHealthVerdict::Healthy } else { ClusterHealthVerdict::Degraded }
 }
 
 /// Returns one warning of each kind. Views differ by up to a second: the one that names most nodes counts.
-fn warnings(views: &[ClusterView]) -> Vec<Warning> {
+fn merge_warnings(views: &[ClusterView]) -> Vec<Warning> {
     let mut merged: Vec<Warning> = Vec::new();
     for warning in views.iter().flat_map(|view| &view.warnings) {
         match merged.iter_mut().find(|known| known.code == warning.code) {
@@ -337,12 +321,12 @@ fn warnings(views: &[ClusterView]) -> Vec<Warning> {
     merged
 }
 
-fn nodes(views: &[ClusterView]) -> Vec<Node> {
-    let mut nodes: BTreeMap<u32, Node> = BTreeMap::new();
+fn summarize_nodes(views: &[ClusterView]) -> Vec<NodeSummary> {
+    let mut nodes: BTreeMap<u32, NodeSummary> = BTreeMap::new();
     let mut by_age: Vec<_> = views.iter().collect();
     by_age.sort_by_key(|view| Reverse(view.map_version));
     for seen in by_age.into_iter().flat_map(|view| &view.nodes) {
-        let node = nodes.entry(seen.id).or_insert_with(|| Node {
+        let node = nodes.entry(seen.id).or_insert_with(|| NodeSummary {
             id: seen.id,
             up: false,
             well: false,
@@ -363,7 +347,7 @@ fn nodes(views: &[ClusterView]) -> Vec<Node> {
         let by_each = others.flat_map(|by| by.nodes.iter().map(move |seen| (by.node, seen)));
         let seen: Vec<_> = by_each.filter(|(_, seen)| seen.id == node.id).collect();
         let heard_ms_ago = seen.iter().filter_map(|(_, seen)| seen.heard_ms_ago).min();
-        let unreachable = seen.iter().find_map(|(by, seen)| unreachable_by((*by)?, seen));
+        let unreachable = seen.iter().find_map(|(by, seen)| reachability_problem((*by)?, seen));
         node.up = own.is_some() || seen.iter().any(|(_, seen)| seen.is_heard());
         node.age_ms = own.map(|view| view.age_ms).or(heard_ms_ago);
         node.version = own.map(|view| view.version.clone());
@@ -375,7 +359,7 @@ fn nodes(views: &[ClusterView]) -> Vec<Node> {
         };
         let amiss = own.is_some_and(|view| view.stopping) || unready.is_some();
         node.well = node.up && !amiss && unreachable.is_none();
-        node.state = state(own, unready, node.up, heard_ms_ago);
+        node.state = describe_node_state(own, unready, node.up, heard_ms_ago);
         if let Some(why) = unreachable {
             node.state = format!("{}; {why}", node.state);
         }
@@ -387,14 +371,14 @@ fn nodes(views: &[ClusterView]) -> Vec<Node> {
 }
 
 /// Returns which node cannot reach this one, and why, if it has lasted.
-fn unreachable_by(node: u32, seen: &NodeView) -> Option<String> {
+fn reachability_problem(node: u32, seen: &NodeView) -> Option<String> {
     let unreachable = seen.unreachable.as_ref()?;
     let lasts = UNREACHABLE_MS_MIN <= unreachable.for_ms;
     lasts.then(|| format!("node {node} cannot reach it at {}", unreachable.why))
 }
 
-/// Returns what a node says of itself, or what its peers last heard.
-fn state(
+/// Returns a node's own report of its state, or else its peers' last contact.
+fn describe_node_state(
     own: Option<&ClusterView>,
     unready: Option<&str>,
     up: bool,
@@ -413,7 +397,7 @@ fn state(
     }
 }
 
-fn shards(views: &[ClusterView], nodes: &[Node], heard: &[ShardsView]) -> Vec<Shard> {
+fn summarize_shards(views: &[ClusterView], nodes: &[NodeSummary], heard: &[ShardsView]) -> Vec<ShardSummary> {
     let mut replicas: BTreeMap<u32, Vec<(u32, ShardView)>> = BTreeMap::new();
     for view in views {
         let Some(node) = view.node else { continue };
@@ -430,17 +414,15 @@ fn shards(views: &[ClusterView], nodes: &[Node], heard: &[ShardsView]) -> Vec<Sh
     let answered = |id: u32| views.iter().any(|view| view.node == Some(id));
     for node in nodes.iter().filter(|node| node.up && !answered(node.id)) {
         for (id, replicas) in &mut replicas {
-            replicas.extend(
-                replica_from_peers(node.id, *id, replicas, heard).map(|view| (node.id, view)),
-            );
+            replicas.extend(replica_from_peer_reports(node.id, *id, replicas, heard).map(|view| (node.id, view)));
         }
     }
-    let of = |(id, replicas): (u32, Vec<_>)| shard(id, &replicas, placed.get(&id).cloned(), nodes);
+    let of = |(id, replicas): (u32, Vec<_>)| summarize_shard(id, &replicas, placed.get(&id).cloned(), nodes);
     replicas.into_iter().map(of).collect()
 }
 
 /// Reconstructs an unresponsive node's replica from the freshest second-hand report.
-fn replica_from_peers(
+fn replica_from_peer_reports(
     node: u32,
     shard: u32,
     others: &[(u32, ShardView)],
@@ -470,12 +452,12 @@ fn replica_from_peers(
 }
 
 /// Merges the replicas of one shard. Without any, only the map's placement (`placed`) is known.
-fn shard(
+fn summarize_shard(
     id: u32,
     replicas: &[(u32, ShardView)],
     placed: Option<Vec<u32>>,
-    nodes: &[Node],
-) -> Shard {
+    nodes: &[NodeSummary],
+) -> ShardSummary {
     let leads = |(_, view): &&(u32, ShardView)| {
         view.role == Role::Leader && view.confirmed_ms_ago.is_some_and(|ms| ms <= CONFIRMED_MS_MAX)
     };
@@ -484,26 +466,25 @@ fn shard(
     let newest = replicas.iter().max_by_key(by_term).map(|(_, view)| view);
     let speaker = leader.map(|(_, view)| view).or(newest);
     let last_index = replicas.iter().filter_map(|(_, view)| Some(view.last.as_ref()?.index)).max();
-    let halted =
-        |node: u32| replicas.iter().any(|(n, view)| *n == node && view.role == Role::Halted);
+    let halted = |node: u32| replicas.iter().any(|(n, view)| *n == node && view.role == Role::Halted);
     let up = |node: u32| nodes.iter().any(|seen| seen.id == node && seen.up);
     let voters = speaker.map(|view| view.voters.clone()).or(placed).unwrap_or_default();
-    Shard {
+    ShardSummary {
         id,
         leader: leader.map(|(node, _)| *node),
         term: newest.map_or_else(|| "-".to_owned(), |view| view.term.clone()),
         voters_up: voters.iter().copied().filter(|&n| up(n) && !halted(n)).collect(),
         voters,
         last_index,
-        behind: replicas.iter().map(|(node, view)| (*node, behind(view, last_index))).collect(),
-        replicas: replicas.iter().map(|(node, view)| (*node, replica(view))).collect(),
+        behind: replicas.iter().map(|(node, view)| (*node, unapplied_entries(view, last_index))).collect(),
+        replicas: replicas.iter().map(|(node, view)| (*node, summarize_replica(view))).collect(),
         keys: speaker.map_or(0, |view| view.keys),
         bytes: speaker.map_or(0, |view| view.bytes),
     }
 }
 
-fn replica(view: &ShardView) -> Replica {
-    Replica {
+fn summarize_replica(view: &ShardView) -> ReplicaSummary {
+    ReplicaSummary {
         role: view.role,
         leader: view.leader,
         term: view.term.clone(),
@@ -516,20 +497,18 @@ fn replica(view: &ShardView) -> Replica {
 }
 
 /// Returns how many entries a replica still has to apply. Indexes count from 0.
-fn behind(view: &ShardView, last_index: Option<u64>) -> u64 {
+fn unapplied_entries(view: &ShardView, last_index: Option<u64>) -> u64 {
     let count = |index: Option<u64>| index.map_or(0, |index| index + 1);
-    count(last_index)
-        - count(view.applied.as_ref().map(|position| position.index)).min(count(last_index))
+    count(last_index) - count(view.applied.as_ref().map(|position| position.index)).min(count(last_index))
 }
 
-/// Returns the number of a term, which is what terms are ordered by.
 fn term_number(term: &str) -> u64 {
     term.split('.').next().and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
 /// A running operation or a standing setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Notice {
+pub struct StatusNotice {
     pub what: String,
     /// What to type next.
     pub next: String,
@@ -538,9 +517,9 @@ pub struct Notice {
 }
 
 /// Returns all notices. `operations`, oldest first, supplies reasons and progress.
-fn notices(nodes: &[Node], paused: bool, operations: &[Operation]) -> Vec<Notice> {
+fn collect_notices(nodes: &[NodeSummary], paused: bool, operations: &[Operation]) -> Vec<StatusNotice> {
     let running = operations.iter().filter(|it| it.state == State::Running);
-    let is_told = |node: &&Node| running.clone().any(|it| is_about(it, node));
+    let is_told = |node: &&NodeSummary| running.clone().any(|it| operation_involves_node(it, node));
     let untold = nodes.iter().filter(|node| !is_told(node)).filter_map(|node| {
         let id = node.id;
         let history = || "steadfast cluster history".to_owned();
@@ -548,48 +527,48 @@ fn notices(nodes: &[Node], paused: bool, operations: &[Operation]) -> Vec<Notice
             NodeState::Active => None,
             NodeState::Draining => {
                 let drained = |it: &&Operation| it.kind == Kind::Drain && it.node == Some(id);
-                let why = reason(operations.iter().rfind(drained));
-                Some(undo(format!("n{id} is drained{why}"), undrain(id)))
+                let why = format_reason_suffix(operations.iter().rfind(drained));
+                Some(notice_with_undo_command(format!("n{id} is drained{why}"), undrain_command_line(id)))
             }
-            NodeState::Joining => Some(follow(format!("n{id} is joining"), history())),
-            NodeState::Leaving => Some(follow(format!("n{id} is leaving"), history())),
+            NodeState::Joining => Some(notice_with_follow_command(format!("n{id} is joining"), history())),
+            NodeState::Leaving => Some(notice_with_follow_command(format!("n{id} is leaving"), history())),
         }
     });
     let pause = paused.then(|| {
-        let why = reason(operations.iter().rfind(|it| it.kind == Kind::Pause));
-        undo(format!("placement is paused{why}"), "steadfast placement resume".to_owned())
+        let why = format_reason_suffix(operations.iter().rfind(|it| it.kind == Kind::Pause));
+        notice_with_undo_command(format!("placement is paused{why}"), "steadfast placement resume".to_owned())
     });
-    running.clone().map(of_running).chain(untold).chain(pause).collect()
+    running.clone().map(running_operation_notice).chain(untold).chain(pause).collect()
 }
 
-fn of_running(operation: &Operation) -> Notice {
-    let left = remaining(operation).map(|left| format!(", {left} to go")).unwrap_or_default();
+fn running_operation_notice(operation: &Operation) -> StatusNotice {
+    let left = describe_remaining_work(operation).map(|left| format!(", {left} to go")).unwrap_or_default();
     let waits = operation.waits_for.as_ref().map(|why| format!("; it waits: {why}"));
-    let (why, waits) = (reason(Some(operation)), waits.unwrap_or_default());
-    let what = format!("{}{why}{left}{waits}", sentence(operation));
+    let (why, waits) = (format_reason_suffix(Some(operation)), waits.unwrap_or_default());
+    let what = format!("{}{why}{left}{waits}", describe_operation_state(operation));
     match (operation.kind, operation.node) {
-        (Kind::Drain, Some(node)) => undo(what, undrain(node)),
-        _ => follow(what, format!("steadfast cluster history {} --wait", operation.id)),
+        (Kind::Drain, Some(node)) => notice_with_undo_command(what, undrain_command_line(node)),
+        _ => notice_with_follow_command(what, format!("steadfast cluster history {} --wait", operation.id)),
     }
 }
 
-fn undo(what: String, next: String) -> Notice {
-    Notice { what, next, undoes: true }
+fn notice_with_undo_command(what: String, next: String) -> StatusNotice {
+    StatusNotice { what, next, undoes: true }
 }
 
-fn follow(what: String, next: String) -> Notice {
-    Notice { what, next, undoes: false }
+fn notice_with_follow_command(what: String, next: String) -> StatusNotice {
+    StatusNotice { what, next, undoes: false }
 }
 
-fn is_about(operation: &Operation, node: &Node) -> bool {
+fn operation_involves_node(operation: &Operation, node: &NodeSummary) -> bool {
     [operation.node, operation.replaces].contains(&Some(node.id))
 }
 
-fn reason(operation: Option<&Operation>) -> String {
+fn format_reason_suffix(operation: Option<&Operation>) -> String {
     let reason = operation.and_then(|operation| operation.reason.as_ref());
     reason.map(|reason| format!(" ({reason})")).unwrap_or_default()
 }
 
-fn undrain(node: u32) -> String {
+fn undrain_command_line(node: u32) -> String {
     format!("steadfast node undrain {node}")
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::visible;
+use super::escape;
 use crate::api::KEY_BYTES_MAX;
 
 /// Maximum names that are kept for one reason.
@@ -16,10 +16,10 @@ const REASONS_MAX: usize = 30;
 /// What was left out, by reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct SkippedKeys(Vec<Reason>);
+pub struct SkippedKeys(Vec<SkipReason>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Reason {
+struct SkipReason {
     /// The reason, as it follows "keys", such as "of type hash".
     why: String,
     keys: u64,
@@ -34,20 +34,20 @@ impl SkippedKeys {
 
     /// Counts a key. `why` follows "keys" in the message.
     pub(crate) fn add(&mut self, why: &str, key: &[u8]) {
-        let reason = self.reason(why);
+        let reason = self.reason_entry(why);
         reason.keys += 1;
         if reason.names.len() < NAMES_MAX {
             let is_long = KEY_BYTES_MAX < key.len();
             let (name, cut) = if is_long { (&key[..LONG_NAME_BYTES], "...") } else { (key, "") };
-            reason.names.push(visible::line(name) + cut);
+            reason.names.push(escape::escape_line(name) + cut);
         }
     }
 
     pub(crate) fn add_unnamed(&mut self, why: &str, keys: u64) {
-        self.reason(why).keys += keys;
+        self.reason_entry(why).keys += keys;
     }
 
-    fn reason(&mut self, why: &str) -> &mut Reason {
+    fn reason_entry(&mut self, why: &str) -> &mut SkipReason {
         let known = self.0.iter().position(|reason| reason.why == why);
         let at = known.unwrap_or_else(|| {
             if self.0.len() == REASONS_MAX {
@@ -55,15 +55,15 @@ impl SkippedKeys {
             }
             let is_last = self.0.len() == REASONS_MAX - 1;
             let why = if is_last { "for other reasons" } else { why }.to_owned();
-            self.0.push(Reason { why, keys: 0, names: Vec::new() });
+            self.0.push(SkipReason { why, keys: 0, names: Vec::new() });
             self.0.len() - 1
         });
         &mut self.0[at]
     }
 
     /// Says what was left out, a line for each reason.
-    pub(crate) fn remarks(&self) -> Option<String> {
-        let said = |Reason { why, keys, names }: &Reason| {
+    pub(crate) fn stderr_message(&self) -> Option<String> {
+        let said = |SkipReason { why, keys, names }: &SkipReason| {
             let noun = if *keys == 1 { "key" } else { "keys" };
             let said = names[..names.len().min(NAMES_SHOWN)].join(", ");
             let colon = if said.is_empty() { "" } else { ": " };
@@ -85,14 +85,14 @@ mod tests {
     #[test]
     fn skipped_keys_are_counted_and_named_within_limits() {
         let mut left = SkippedKeys::default();
-        assert_eq!((left.is_empty(), left.remarks()), (true, None));
+        assert_eq!((left.is_empty(), left.stderr_message()), (true, None));
         left.add("of type hash", b"a\x1b\xff");
         left.add_unnamed("of database 3", 2);
         for i in 0..2_000 {
             left.add("of type list", format!("l{i}").as_bytes());
         }
         left.add("with a long name", &[b'k'; 1 << 20]);
-        let said = left.remarks().expect("something is left out");
+        let said = left.stderr_message().expect("something is left out");
         let lines: Vec<_> = said.lines().collect();
         assert_eq!(lines[0], r"left out 1 key of type hash: a\x1b\xff");
         assert_eq!(lines[1], "left out 2 keys of database 3");

@@ -2,8 +2,8 @@
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 
-use super::style::Style;
-use super::visible;
+use super::escape;
+use super::style::TerminalStyle;
 use crate::client::kv::Read;
 
 /// Fewest columns of a table: the first two and the last.
@@ -13,14 +13,14 @@ const COLUMNS_MIN: usize = 3;
 ///
 /// The last column holds the status and is kept. Others are dropped from the right until the table
 /// fits; failing that, cells wrap.
-pub(super) fn fitted(
+pub(super) fn table_fitted_to_width(
     header: &[&str],
     mut rows: Vec<Vec<String>>,
     numbers: &[&str],
-    style: Style,
+    style: TerminalStyle,
 ) -> String {
     let mut header = header.to_vec();
-    rows.iter_mut().flatten().for_each(|cell| *cell = visible::line(cell.as_bytes()));
+    rows.iter_mut().flatten().for_each(|cell| *cell = escape::escape_line(cell.as_bytes()));
     loop {
         let mut table = Table::new();
         table.load_style(presets::NOTHING).set_header(&header).add_rows(&rows);
@@ -51,23 +51,19 @@ pub(super) fn or_dash(text: Option<String>) -> String {
     text.unwrap_or_else(|| "-".to_owned())
 }
 
-/// Returns ids, for a script to walk through.
-pub(super) fn ids(ids: impl Iterator<Item = u32>) -> Vec<u8> {
+/// Formats ids for a script to iterate over.
+pub(super) fn ids_to_raw(ids: impl Iterator<Item = u32>) -> Vec<u8> {
     ids.map(|id| id.to_string()).collect::<Vec<_>>().join(" ").into_bytes()
 }
 
-/// Returns where an answer comes from, a line each.
-pub(super) fn meta(read: &Read) -> Table {
+pub(super) fn read_metadata_table(read: &Read) -> Table {
     let facts = &read.facts;
     let mut rows = vec![];
     if let Some(found) = &read.found {
         rows.push(("etag", found.etag.clone()));
         rows.push(("revision", found.revision.to_string()));
         rows.push(("bytes", found.value.len().to_string()));
-        rows.push((
-            "expires in",
-            found.expires_in_ms.map_or("never".into(), |ms| format!("{ms} ms")),
-        ));
+        rows.push(("expires in", found.expires_in_ms.map_or("never".into(), |ms| format!("{ms} ms"))));
     }
     rows.push(("shard", facts.shard.to_string()));
     rows.push(("answered by", format!("n{}", facts.node)));

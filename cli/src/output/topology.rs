@@ -11,22 +11,21 @@
 
 use std::io::{self, Write};
 
-use super::cluster::headline;
-use super::report::{Node, Report, Shard};
-use super::style::Style;
-use super::units::age;
+use super::cluster::write_headline;
+use super::report::{ClusterReport, NodeSummary, ShardSummary};
+use super::style::TerminalStyle;
+use super::units::format_report_age;
 use crate::api::cluster::Role;
 
 const WIDTH_DEFAULT: usize = 80;
 /// The width of the column with the age of each node's report.
 const AGE_WIDTH: usize = 12;
 
-/// What a node is in a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mark {
+enum TopologyCell {
     /// It leads, confirmed by a majority just now.
     Leader,
-    /// It says that it leads, and no majority confirmed that just now.
+    /// It claims to lead, without a recent quorum confirmation.
     Unconfirmed,
     Follower,
     Candidate,
@@ -34,25 +33,24 @@ enum Mark {
     Halted,
     /// It votes there, and is down.
     Down,
-    /// It votes there, and is up, but nobody said more.
+    /// It is a voter and is up, but its role was not reported.
     Unknown,
     Absent,
 }
 
-/// All marks that need words, in the order of the legend.
-const MARKS: [Mark; 8] = [
-    Mark::Leader,
-    Mark::Follower,
-    Mark::Learner,
-    Mark::Candidate,
-    Mark::Unconfirmed,
-    Mark::Halted,
-    Mark::Down,
-    Mark::Unknown,
+const LEGEND_ORDER: [TopologyCell; 8] = [
+    TopologyCell::Leader,
+    TopologyCell::Follower,
+    TopologyCell::Learner,
+    TopologyCell::Candidate,
+    TopologyCell::Unconfirmed,
+    TopologyCell::Halted,
+    TopologyCell::Down,
+    TopologyCell::Unknown,
 ];
 
-impl Mark {
-    fn of(node: &Node, shard: &Shard) -> Self {
+impl TopologyCell {
+    fn for_replica(node: &NodeSummary, shard: &ShardSummary) -> Self {
         let Some(replica) = shard.replicas.get(&node.id) else {
             return match shard.voters.contains(&node.id) {
                 true if node.up => Self::Unknown,
@@ -70,8 +68,7 @@ impl Mark {
         }
     }
 
-    /// Returns its sign, on terminals that show Unicode and on others.
-    fn sign(self, unicode: bool) -> char {
+    fn symbol(self, unicode: bool) -> char {
         let (pretty, plain) = match self {
             Self::Leader => ('\u{25cf}', '*'),
             Self::Unconfirmed => ('!', '!'),
@@ -86,8 +83,7 @@ impl Mark {
         if unicode { pretty } else { plain }
     }
 
-    /// Returns its word in the legend.
-    fn word(self) -> &'static str {
+    fn legend_label(self) -> &'static str {
         match self {
             Self::Leader => "leader",
             Self::Unconfirmed => "leads, unconfirmed",
@@ -102,9 +98,8 @@ impl Mark {
     }
 }
 
-/// Prints the verdict, the drawing and what its signs mean.
-pub(super) fn write(report: &Report, style: Style, out: &mut dyn Write) -> io::Result<()> {
-    headline(report, style, out)?;
+pub(super) fn write_topology(report: &ClusterReport, style: TerminalStyle, out: &mut dyn Write) -> io::Result<()> {
+    write_headline(report, style, out)?;
     if report.shards.is_empty() {
         return Ok(());
     }
@@ -117,47 +112,47 @@ pub(super) fn write(report: &Report, style: Style, out: &mut dyn Write) -> io::R
     let beside = (width.saturating_sub(taken) / cell).max(1);
     for shards in report.shards.chunks(beside) {
         let ids = shards.iter().map(|shard| format!("{:<cell$}", format!("s{}", shard.id)));
-        line(out, &format!(" {:name_width$} {}", "", ids.collect::<String>()))?;
+        write_trimmed_line(out, &format!(" {:name_width$} {}", "", ids.collect::<String>()))?;
         for node in &report.nodes {
-            let marks = shards.iter().map(|shard| drawn(Mark::of(node, shard), cell, style));
+            let marks = shards.iter().map(|shard| format_cell(TopologyCell::for_replica(node, shard), cell, style));
             let marks = marks.collect::<String>();
             let name = format!("n{}", node.id);
-            line(out, &format!(" {name:<name_width$} {marks}{}", age(node.age_ms)))?;
+            write_trimmed_line(out, &format!(" {name:<name_width$} {marks}{}", format_report_age(node.age_ms)))?;
         }
     }
-    legend(report, width, style, out)
+    write_legend(report, width, style, out)
 }
 
-/// Prints what the signs mean that were drawn.
-fn legend(report: &Report, width: usize, style: Style, out: &mut dyn Write) -> io::Result<()> {
-    let drawn = |mark: &Mark| {
-        report.shards.iter().any(|shard| report.nodes.iter().any(|n| Mark::of(n, shard) == *mark))
+/// Prints the legend of the symbols that were drawn.
+fn write_legend(report: &ClusterReport, width: usize, style: TerminalStyle, out: &mut dyn Write) -> io::Result<()> {
+    let drawn = |mark: &TopologyCell| {
+        report.shards.iter().any(|shard| report.nodes.iter().any(|n| TopologyCell::for_replica(n, shard) == *mark))
     };
     let mut text = String::new();
     writeln!(out)?;
-    for mark in MARKS.into_iter().filter(drawn) {
-        let next = format!(" {} {} ", mark.sign(style.unicode), mark.word());
+    for mark in LEGEND_ORDER.into_iter().filter(drawn) {
+        let next = format!(" {} {} ", mark.symbol(style.unicode), mark.legend_label());
         if width < text.chars().count() + next.chars().count() {
-            line(out, &std::mem::take(&mut text))?;
+            write_trimmed_line(out, &std::mem::take(&mut text))?;
         }
         text.push_str(&next);
     }
-    line(out, &text)
+    write_trimmed_line(out, &text)
 }
 
 /// Prints a line without the blanks at its end, after a blank line if it is a header.
-fn line(out: &mut dyn Write, text: &str) -> io::Result<()> {
+fn write_trimmed_line(out: &mut dyn Write, text: &str) -> io::Result<()> {
     let before = if text.trim_start().starts_with('s') { "\n" } else { "" };
     writeln!(out, "{before}{}", text.trim_end())
 }
 
-fn drawn(mark: Mark, cell: usize, style: Style) -> String {
-    let sign = mark.sign(style.unicode).to_string();
+fn format_cell(mark: TopologyCell, cell: usize, style: TerminalStyle) -> String {
+    let sign = mark.symbol(style.unicode).to_string();
     let blanks = " ".repeat(cell - 1);
     let colour = match mark {
-        Mark::Leader => "1",
-        Mark::Unconfirmed | Mark::Halted | Mark::Down | Mark::Unknown => "31",
-        Mark::Follower | Mark::Candidate | Mark::Learner | Mark::Absent => "",
+        TopologyCell::Leader => "1",
+        TopologyCell::Unconfirmed | TopologyCell::Halted | TopologyCell::Down | TopologyCell::Unknown => "31",
+        TopologyCell::Follower | TopologyCell::Candidate | TopologyCell::Learner | TopologyCell::Absent => "",
     };
-    format!("{}{blanks}", style.paint(colour, &sign))
+    format!("{}{blanks}", style.colorize(colour, &sign))
 }

@@ -1,7 +1,7 @@
 //! Sizes and times, for people.
 
 /// Returns a size to three digits, in the units that settings have.
-pub(crate) fn size(bytes: u64) -> String {
+pub(crate) fn format_size(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let (mut unit, mut scale) = (0, 1);
     while unit + 1 < UNITS.len() && 1_000 <= bytes / scale {
@@ -14,8 +14,7 @@ pub(crate) fn size(bytes: u64) -> String {
     format!("{digits}{}", UNITS[unit])
 }
 
-/// Formats the age of a node's report.
-pub(super) fn age(age_ms: Option<u64>) -> String {
+pub(super) fn format_report_age(age_ms: Option<u64>) -> String {
     match age_ms {
         None => "never".to_owned(),
         Some(0) => "now".to_owned(),
@@ -25,8 +24,8 @@ pub(super) fn age(age_ms: Option<u64>) -> String {
     }
 }
 
-/// Writes a time for people: `2026-11-22 00:37:37`.
-pub(super) fn utc(unix_ms: u64) -> String {
+/// `2026-11-22 00:37:37`.
+pub(super) fn format_utc(unix_ms: u64) -> String {
     let (days, second) = (unix_ms / 86_400_000, unix_ms / 1_000 % 86_400);
     // Years that begin in March have their leap day at the end, and every 400 of them are alike.
     let day = days + 719_468;
@@ -45,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_have_three_digits_at_most() {
+    fn sizes_are_formatted_to_three_digits() {
         for (bytes, text) in [
             (0, "0B"),
             (999, "999B"),
@@ -55,12 +54,12 @@ mod tests {
             (85_899_345_920, "80.0GiB"),
             (u64::MAX, "16777215TiB"),
         ] {
-            assert_eq!(size(bytes), text);
+            assert_eq!(format_size(bytes), text);
         }
     }
 
     #[test]
-    fn times_are_written_as_calendars_have_them() {
+    fn unix_times_are_formatted_as_utc_dates() {
         for (s, text) in [
             (0, "1970-01-01 00:00:00"),
             (951_782_399, "2000-02-28 23:59:59"),
@@ -69,7 +68,7 @@ mod tests {
             (1_798_761_599, "2026-12-31 23:59:59"),
             (4_107_542_400, "2100-03-01 00:00:00"),
         ] {
-            assert_eq!(utc(s * 1_000 + 999), text);
+            assert_eq!(format_utc(s * 1_000 + 999), text);
         }
     }
 }

@@ -2,21 +2,20 @@
 
 use serde_json::{Value, json};
 
-use super::style::Style;
-use super::table::fitted;
+use super::style::TerminalStyle;
+use super::table::table_fitted_to_width;
 use crate::api::users::{GrantView, NewToken, TokenView, UserView, UsersView};
 
-/// The result of a command about who may do what.
 #[derive(Clone, Debug)]
-pub enum Access {
+pub enum AccessCommandOutput {
     Users(UsersView),
     Roles(UsersView),
     Token(NewToken),
     Deleted,
 }
 
-impl Access {
-    pub(super) fn remarks(&self) -> Option<String> {
+impl AccessCommandOutput {
+    pub(super) fn stderr_message(&self) -> Option<String> {
         let said = match self {
             Self::Users(view) | Self::Roles(view) if !view.login_required => {
                 "warning: the nodes have no --token-file, so unauthenticated clients have full \
@@ -28,23 +27,25 @@ impl Access {
         Some(said.to_owned())
     }
 
-    pub(super) fn table(&self, style: Style) -> String {
+    pub(super) fn to_table(&self, style: TerminalStyle) -> String {
         match self {
             Self::Users(view) => {
-                let rows =
-                    view.users.iter().map(|(name, it)| vec![name.clone(), roles(it), logins(it)]);
-                fitted(&["USER", "ROLES", "LOGS IN BY"], rows.collect(), &[], style)
+                let rows = view
+                    .users
+                    .iter()
+                    .map(|(name, it)| vec![name.clone(), format_user_roles(it), format_login_methods(it)]);
+                table_fitted_to_width(&["USER", "ROLES", "LOGS IN BY"], rows.collect(), &[], style)
             }
             Self::Roles(view) => {
                 let rows = view.roles.iter().map(|(name, it)| vec![name.clone(), it.to_string()]);
-                fitted(&["ROLE", "ALLOWS"], rows.collect(), &[], style)
+                table_fitted_to_width(&["ROLE", "ALLOWS"], rows.collect(), &[], style)
             }
-            Self::Token(_) | Self::Deleted => self.raw(),
+            Self::Token(_) | Self::Deleted => self.to_raw(),
         }
     }
 
     /// Returns the names, or the token.
-    pub(super) fn raw(&self) -> String {
+    pub(super) fn to_raw(&self) -> String {
         match self {
             Self::Users(view) => view.users.keys().map(|name| format!("{name}\n")).collect(),
             Self::Roles(view) => view.roles.keys().map(|name| format!("{name}\n")).collect(),
@@ -53,7 +54,7 @@ impl Access {
         }
     }
 
-    pub(super) fn json(&self) -> Value {
+    pub(super) fn to_json(&self) -> Value {
         match self {
             Self::Users(view) => json!({ "users": view.users }),
             Self::Roles(view) => json!({ "roles": view.roles }),
@@ -63,15 +64,15 @@ impl Access {
     }
 }
 
-fn roles(user: &UserView) -> String {
+fn format_user_roles(user: &UserView) -> String {
     let own = (user.own != GrantView::default()).then(|| format!("({})", user.own));
     let all: Vec<_> = user.roles.iter().cloned().chain(own).collect();
     if all.is_empty() { "-".to_owned() } else { all.join(", ") }
 }
 
-fn logins(user: &UserView) -> String {
+fn format_login_methods(user: &UserView) -> String {
     let password = user.has_password.then(|| "password".to_owned());
-    let all: Vec<_> = password.into_iter().chain(user.tokens.iter().map(token)).collect();
+    let all: Vec<_> = password.into_iter().chain(user.tokens.iter().map(format_token)).collect();
     match (user.enabled, all.is_empty()) {
         (false, _) => "nothing: it is disabled".to_owned(),
         (true, true) => "nothing yet: see `steadfast token create`".to_owned(),
@@ -79,9 +80,8 @@ fn logins(user: &UserView) -> String {
     }
 }
 
-fn token(token: &TokenView) -> String {
-    const UNITS_MS: [(u64, &str); 4] =
-        [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
+fn format_token(token: &TokenView) -> String {
+    const UNITS_MS: [(u64, &str); 4] = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
     match (&token.name, token.expires_in_ms) {
         (name, None) => format!("token {name}"),
         (name, Some(0)) => format!("token {name} (expired)"),

@@ -25,159 +25,159 @@
 
 use std::collections::BTreeMap;
 
-use crate::checker::linearizable::promised;
-use crate::checker::{CounterExample, Finding, Verdict};
-use crate::history::{Account, Function, History, KeyId, Mode, Operation, Outcome, Value};
+use crate::checker::linearizable::effective_read_mode;
+use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
+use crate::history::{
+    BankAccount, ClientOperation, HistoryValue, KeyId, OperationFunction, OperationHistory, OperationOutcome, ReadMode,
+};
 
 /// A pseudo account index for the whole bank.
-const WHOLE: u32 = u32::MAX;
+const WHOLE_BANK: u32 = u32::MAX;
 
 /// A transfer, or the opening of a bank.
 #[derive(Debug)]
-struct Transfer<'h> {
-    place: usize,
-    operation: &'h Operation,
+struct BankTransfer<'h> {
+    op_index: usize,
+    operation: &'h ClientOperation,
     /// The version that it wrote, and the first operation to report that.
     version: Option<(u64, usize)>,
 }
 
-/// All accounts, as an answer shows them.
+/// All accounts, as one response shows them.
 #[derive(Clone, Copy, Debug)]
-struct Reading<'h> {
-    place: usize,
+struct BankRead<'h> {
+    op_index: usize,
     call: u64,
     end: u64,
-    /// It is of the state after this version.
-    upto: u64,
-    seen: &'h [Account],
+    as_of_version: u64,
+    seen: &'h [BankAccount],
 }
 
-/// What is known of one bank.
 #[derive(Debug, Default)]
-struct Bank<'h> {
-    transfers: BTreeMap<u64, Transfer<'h>>,
-    readings: Vec<Reading<'h>>,
-    /// Of each account the versions that it had, and the transfers that made them.
+struct BankHistory<'h> {
+    transfers: BTreeMap<u64, BankTransfer<'h>>,
+    reads: Vec<BankRead<'h>>,
+    /// Per account: its versions, and the transfers that created them.
     versions: BTreeMap<u32, BTreeMap<u64, u64>>,
-    /// What it was opened with.
+    /// The opening total.
     total: i64,
     /// The first violation.
-    wrong: Option<(String, Vec<usize>)>,
+    violation: Option<(String, Vec<usize>)>,
 }
 
-pub(crate) fn bank(history: &History) -> Option<Finding> {
-    let mut banks = banks(history);
+pub(crate) fn check_banks(history: &OperationHistory) -> Option<CheckerFinding> {
+    let mut banks = group_by_bank(history);
     if banks.is_empty() {
         return None;
     }
-    let (mut verdict, mut unread) = (Verdict::Valid, 0_usize);
-    if let Some(place) = history.operations.iter().position(promises_less) {
+    let (mut verdict, mut unread) = (CheckerVerdict::Valid, 0_usize);
+    if let Some(place) = history.operations.iter().position(is_weaker_balance_read) {
         let why = "it promises less than was asked for".to_owned();
-        verdict = Verdict::Invalid(CounterExample::of(history, why, vec![place]));
+        verdict = CheckerVerdict::Invalid(CounterExample::new(history, why, vec![place]));
     }
     for bank in banks.values_mut() {
         bank.check();
-        if let Some((why, places)) = bank.wrong.take() {
-            let found = CounterExample::of(history, why, places);
-            verdict = verdict.and(Verdict::Invalid(found));
+        if let Some((why, places)) = bank.violation.take() {
+            let found = CounterExample::new(history, why, places);
+            verdict = verdict.most_severe(CheckerVerdict::Invalid(found));
         }
-        unread += usize::from(!bank.is_read_last());
+        unread += usize::from(!bank.has_final_read());
     }
     if unread != 0 {
         let why = format!("{unread} banks were not read after the last of their transfers");
-        verdict = verdict.and(Verdict::Unknown(why));
+        verdict = verdict.most_severe(CheckerVerdict::Unknown(why));
     }
-    let sum = |count: fn(&Bank<'_>) -> usize| banks.values().map(count).sum::<usize>();
-    let grounds = format!(
+    let sum = |count: fn(&BankHistory<'_>) -> usize| banks.values().map(count).sum::<usize>();
+    let evidence = format!(
         "{} banks, {} transfers of unknown outcome or done of which {} are ordered, {} readings",
         banks.len(),
         sum(|bank| bank.transfers.values().filter(|it| !it.is_refused()).count()),
         sum(|bank| bank.transfers.values().filter(|it| it.version.is_some()).count()),
-        sum(|bank| bank.readings.len())
+        sum(|bank| bank.reads.len())
     );
-    Some(Finding { checker: "bank", verdict, grounds })
+    Some(CheckerFinding { checker: "bank", verdict, evidence })
 }
 
-fn promises_less(operation: &Operation) -> bool {
-    operation.function == Function::Balances
-        && promised(operation).is_some_and(|it| it != Mode::Linearizable)
+fn is_weaker_balance_read(operation: &ClientOperation) -> bool {
+    operation.function == OperationFunction::Balances
+        && effective_read_mode(operation).is_some_and(|it| it != ReadMode::Linearizable)
 }
 
-fn banks(history: &History) -> BTreeMap<KeyId, Bank<'_>> {
-    let mut banks: BTreeMap<KeyId, Bank<'_>> = BTreeMap::new();
-    for (place, operation) in history.operations.iter().enumerate() {
+fn group_by_bank(history: &OperationHistory) -> BTreeMap<KeyId, BankHistory<'_>> {
+    let mut banks: BTreeMap<KeyId, BankHistory<'_>> = BTreeMap::new();
+    for (op_index, operation) in history.operations.iter().enumerate() {
         let Some(key) = operation.key else { continue };
         match (operation.function, &operation.value) {
-            (Function::Transfer, Value::One(by)) => {
+            (OperationFunction::Transfer, HistoryValue::One(by)) => {
                 let bank = banks.entry(key).or_default();
-                let made = operation.answer().and_then(|answer| answer.revision);
-                let version = made.map(|version| (version, place));
-                bank.transfers.insert(*by, Transfer { place, operation, version });
+                let made = operation.ok_payload().and_then(|response| response.revision);
+                let version = made.map(|version| (version, op_index));
+                bank.transfers.insert(*by, BankTransfer { op_index, operation, version });
                 // A transfer without preconditions opens the bank.
                 let asked = &operation.accounts;
                 if !asked.is_empty() && asked.iter().all(|it| it.revision == 0) {
                     bank.total = asked.iter().map(|it| it.balance).sum();
                 }
             }
-            (Function::Balances, _) => drop(banks.entry(key).or_default()),
+            (OperationFunction::Balances, _) => drop(banks.entry(key).or_default()),
             _ => continue,
         }
-        let is_told = operation.answer().is_none() || operation.function == Function::Balances;
-        if let Some((end, answer)) = operation.response().filter(|_| is_told) {
-            let seen = answer.accounts.as_slice();
+        let is_told = operation.ok_payload().is_none() || operation.function == OperationFunction::Balances;
+        if let Some((end, response)) = operation.response().filter(|_| is_told) {
+            let seen = response.accounts.as_slice();
             let latest = seen.iter().map(|it| it.revision).max().unwrap_or_default();
-            let upto = answer.applied.unwrap_or_default().max(latest);
+            let as_of_version = response.applied.unwrap_or_default().max(latest);
             let (call, end) = (operation.call.index, end.index);
-            let reading = Reading { place, call, end, upto, seen };
-            banks.entry(key).or_default().readings.push(reading);
+            let reading = BankRead { op_index, call, end, as_of_version, seen };
+            banks.entry(key).or_default().reads.push(reading);
         }
     }
     banks
 }
 
-impl Transfer<'_> {
+impl BankTransfer<'_> {
     fn is_refused(&self) -> bool {
-        matches!(self.operation.outcome, Outcome::Fail(..))
+        matches!(self.operation.outcome, OperationOutcome::Fail(..))
     }
 }
 
-impl Bank<'_> {
+impl BankHistory<'_> {
     fn check(&mut self) {
         self.check_sums();
-        self.learn();
+        self.infer_committed_transfers();
         self.check_versions();
-        self.order();
-        self.check_transfers();
-        self.check_states();
-        self.check_real_time();
+        self.order_by_version();
+        self.check_preconditions();
+        self.check_reads_are_snapshots();
+        self.check_real_time_order();
     }
 
-    fn note(&mut self, why: String, places: Vec<usize>) {
-        self.wrong.get_or_insert((why, places));
+    fn record_violation(&mut self, why: String, places: Vec<usize>) {
+        self.violation.get_or_insert((why, places));
     }
 
     /// Returns whether somebody read it after the last transfer that was acknowledged.
-    fn is_read_last(&self) -> bool {
-        let done = self.transfers.values().filter(|it| it.operation.answer().is_some());
+    fn has_final_read(&self) -> bool {
+        let done = self.transfers.values().filter(|it| it.operation.ok_payload().is_some());
         let last = done.map(|it| it.operation.end_index()).max().unwrap_or_default();
-        self.readings.iter().any(|reading| last <= reading.call)
+        self.reads.iter().any(|reading| last <= reading.call)
     }
 
     fn check_sums(&mut self) {
-        for Reading { place, seen, .. } in self.readings.clone() {
+        for BankRead { op_index, seen, .. } in self.reads.clone() {
             let sum: i64 = seen.iter().map(|it| it.balance).fold(0, i64::saturating_add);
             let total = self.total;
             if let Some(poor) = seen.iter().find(|it| it.balance < 0) {
                 let (account, balance) = (poor.account, poor.balance);
-                let by = self.transfers.get(&poor.by).map(|it| it.place);
+                let by = self.transfers.get(&poor.by).map(|it| it.op_index);
                 let why = format!("account #{account} has {balance}, which is less than nothing");
-                self.note(why, by.into_iter().chain([place]).collect());
+                self.record_violation(why, by.into_iter().chain([op_index]).collect());
             }
             // Before it is opened a bank has no accounts at all.
             if !seen.is_empty() && sum != total {
                 let by = seen.iter().filter_map(|it| self.transfers.get(&it.by));
-                let places = by.map(|it| it.place).chain([place]).collect();
-                self.note(format!("the accounts have {sum} together, of {total}"), places);
+                let places = by.map(|it| it.op_index).chain([op_index]).collect();
+                self.record_violation(format!("the accounts have {sum} together, of {total}"), places);
             }
         }
     }
@@ -185,30 +185,26 @@ impl Bank<'_> {
     /// An acknowledged transfer must have a version, or it would be omitted from the order like an
     /// indeterminate one, and its loss go unnoticed.
     fn check_versions(&mut self) {
-        let acknowledged = |it: &&Transfer<'_>| it.operation.answer().is_some();
+        let acknowledged = |it: &&BankTransfer<'_>| it.operation.ok_payload().is_some();
         let bare = self.transfers.values().filter(acknowledged).find(|it| it.version.is_none());
-        if let Some(place) = bare.map(|it| it.place) {
-            self.note("it was acknowledged, and nothing tells its version".to_owned(), vec![place]);
+        if let Some(place) = bare.map(|it| it.op_index) {
+            self.record_violation("it was acknowledged, and nothing tells its version".to_owned(), vec![place]);
         }
     }
 
     /// Infers from reads which indeterminate transfers committed, and validates what the reads
     /// show.
-    fn learn(&mut self) {
-        for Reading { place, end, seen, .. } in self.readings.clone() {
+    fn infer_committed_transfers(&mut self) {
+        for BankRead { op_index, end, seen, .. } in self.reads.clone() {
             for it in seen {
                 let Some(transfer) = self.transfers.get_mut(&it.by) else {
-                    self.note(
-                        format!("nobody transferred {} to #{}", it.by, it.account),
-                        vec![place],
-                    );
+                    self.record_violation(format!("nobody transferred {} to #{}", it.by, it.account), vec![op_index]);
                     continue;
                 };
                 let made = transfer.operation.accounts.iter().find(|to| to.account == it.account);
-                let by = transfer.place;
-                let shows =
-                    |what: &str| format!("#{} shows transfer {}, {what}", it.account, it.by);
-                let version = *transfer.version.get_or_insert((it.revision, place));
+                let by = transfer.op_index;
+                let shows = |what: &str| format!("#{} shows transfer {}, {what}", it.account, it.by);
+                let version = *transfer.version.get_or_insert((it.revision, op_index));
                 let why = if transfer.is_refused() {
                     shows("which was refused")
                 } else if end < transfer.operation.call.index {
@@ -220,91 +216,85 @@ impl Bank<'_> {
                 } else {
                     continue;
                 };
-                self.note(why, vec![by, version.1, place]);
+                self.record_violation(why, vec![by, version.1, op_index]);
             }
         }
     }
 
     /// Puts the transfers that were executed into the order of their versions.
-    fn order(&mut self) {
+    fn order_by_version(&mut self) {
         let mut all: BTreeMap<u64, (u64, usize)> = BTreeMap::new();
         let mut twice = None;
         for (&by, transfer) in &self.transfers {
             let Some((version, _)) = transfer.version.filter(|_| !transfer.is_refused()) else {
                 continue;
             };
-            if let Some((other, place)) = all.insert(version, (by, transfer.place)) {
+            if let Some((other, place)) = all.insert(version, (by, transfer.op_index)) {
                 let why = format!("transfers {other} and {by} have the same version, {version}");
-                twice.get_or_insert((why, vec![place, transfer.place]));
+                twice.get_or_insert((why, vec![place, transfer.op_index]));
             }
             for to in &transfer.operation.accounts {
                 self.versions.entry(to.account).or_default().insert(version, by);
             }
         }
         if let Some((why, places)) = twice {
-            self.note(why, places);
+            self.record_violation(why, places);
         }
     }
 
-    /// Checks that each transfer's preconditions held.
-    fn check_transfers(&mut self) {
+    fn check_preconditions(&mut self) {
         let mut wrong = None;
         for (by, transfer) in &self.transfers {
-            if let Some((_, told)) = transfer.operation.response().filter(|_| transfer.is_refused())
-            {
-                let is_so = |counts_on: &Account| {
+            if let Some((_, told)) = transfer.operation.response().filter(|_| transfer.is_refused()) {
+                let is_so = |counts_on: &BankAccount| {
                     let now = told.accounts.iter().find(|it| it.account == counts_on.account);
                     now.map_or(0, |it| it.revision) == counts_on.revision
                 };
                 if transfer.operation.accounts.iter().all(is_so) {
                     let why = format!("transfer {by} was refused, although all is as it counts on");
-                    wrong.get_or_insert((why, vec![transfer.place]));
+                    wrong.get_or_insert((why, vec![transfer.op_index]));
                 }
                 continue;
             }
             let Some((version, _)) = transfer.version else { continue };
             for counts_on in &transfer.operation.accounts {
                 let since = counts_on.revision.saturating_add(1);
-                let Some(between) = self.first_change(counts_on.account, since, version) else {
+                let Some(between) = self.first_change_between(counts_on.account, since, version) else {
                     continue;
                 };
                 let (account, before) = (counts_on.account, counts_on.revision);
-                let why = format!(
-                    "transfer {by} counts on version {before} of #{account}, which was no more"
-                );
-                wrong.get_or_insert((why, vec![between, transfer.place]));
+                let why = format!("transfer {by} counts on version {before} of #{account}, which was no more");
+                wrong.get_or_insert((why, vec![between, transfer.op_index]));
             }
         }
         if let Some((why, places)) = wrong {
-            self.note(why, places);
+            self.record_violation(why, places);
         }
     }
 
-    /// Returns the place of the first transfer that changed an account as of these versions.
-    fn first_change(&self, account: u32, since: u64, before: u64) -> Option<usize> {
+    /// Returns the index of the first transfer that changed an account between these versions.
+    fn first_change_between(&self, account: u32, since: u64, before: u64) -> Option<usize> {
         let versions = self.versions.get(&account).filter(|_| since < before)?;
         let (_, by) = versions.range(since..before).next()?;
-        self.transfers.get(by).map(|it| it.place)
+        self.transfers.get(by).map(|it| it.op_index)
     }
 
-    /// Checks that each read is a snapshot.
-    fn check_states(&mut self) {
-        for Reading { place, upto, seen, .. } in self.readings.clone() {
+    fn check_reads_are_snapshots(&mut self) {
+        for BankRead { op_index, as_of_version, seen, .. } in self.reads.clone() {
             let accounts: Vec<u32> = self.versions.keys().copied().collect();
             for account in accounts {
                 let shown = seen.iter().find(|it| it.account == account);
                 let since = shown.map_or(0, |it| it.revision).saturating_add(1);
-                let Some(missed) = self.first_change(account, since, upto.saturating_add(1)) else {
+                let Some(missed) = self.first_change_between(account, since, as_of_version.saturating_add(1)) else {
                     continue;
                 };
-                let why = format!("it is of version {upto}, and #{account} of one before");
-                self.note(why, vec![missed, place]);
+                let why = format!("it is of version {as_of_version}, and #{account} of one before");
+                self.record_violation(why, vec![missed, op_index]);
             }
         }
     }
 
-    /// Checks that the version order respects real time.
-    fn check_real_time(&mut self) {
+    fn check_real_time_order(&mut self) {
         // Invocations and completions in order, each with its operation and versions.
         let mut events: Vec<(u64, bool, usize, u32, u64)> = Vec::new();
         let mut add = |call: u64, end: u64, place: usize, account: u32, version: u64| {
@@ -317,16 +307,16 @@ impl Bank<'_> {
                 continue;
             };
             let (call, end) = (transfer.operation.call.index, transfer.operation.end_index());
-            for account in transfer.operation.accounts.iter().map(|to| to.account).chain([WHOLE]) {
-                add(call, end, transfer.place, account, version);
+            for account in transfer.operation.accounts.iter().map(|to| to.account).chain([WHOLE_BANK]) {
+                add(call, end, transfer.op_index, account, version);
             }
         }
-        for reading in &self.readings {
-            add(reading.call, reading.end, reading.place, WHOLE, reading.upto);
+        for reading in &self.reads {
+            add(reading.call, reading.end, reading.op_index, WHOLE_BANK, reading.as_of_version);
             for account in self.versions.keys() {
                 let shown = reading.seen.iter().find(|it| it.account == *account);
                 let version = shown.map_or(0, |it| it.revision);
-                add(reading.call, reading.end, reading.place, *account, version);
+                add(reading.call, reading.end, reading.op_index, *account, version);
             }
         }
         events.sort_unstable();
@@ -337,15 +327,14 @@ impl Bank<'_> {
             if !is_call {
                 *latest = (*latest).max((version, place));
             } else if version < latest.0 {
-                let what = if account == WHOLE { String::new() } else { format!(" of #{account}") };
+                let what = if account == WHOLE_BANK { String::new() } else { format!(" of #{account}") };
                 let before = latest.0;
-                let why =
-                    format!("it has version {version}{what}, where {before} was before it began");
+                let why = format!("it has version {version}{what}, where {before} was before it began");
                 wrong.get_or_insert((why, vec![latest.1, place]));
             }
         }
         if let Some((why, places)) = wrong {
-            self.note(why, places);
+            self.record_violation(why, places);
         }
     }
 }

@@ -18,55 +18,52 @@
 
 use std::collections::BTreeMap;
 
-use crate::checker::{CounterExample, Finding, Verdict};
-use crate::history::{Function, History, KeyId, Operation, Outcome, Value};
+use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
+use crate::history::{ClientOperation, HistoryValue, KeyId, OperationFunction, OperationHistory, OperationOutcome};
 
-/// What is known of one counter.
 #[derive(Debug, Default)]
-pub(super) struct Counter {
+pub(super) struct CounterHistory {
     /// Increments, then reads, by the sum that they returned.
     pub(super) by_sum: Vec<(u64, bool, usize)>,
     /// Increments with an unknown outcome.
     pub(super) unknown: Vec<usize>,
 }
 
-pub(crate) fn counter(history: &History) -> Option<Finding> {
-    let mut counters: BTreeMap<KeyId, Counter> = BTreeMap::new();
+pub(crate) fn check_counters(history: &OperationHistory) -> Option<CheckerFinding> {
+    let mut counters: BTreeMap<KeyId, CounterHistory> = BTreeMap::new();
     for (place, operation) in history.operations.iter().enumerate() {
-        let is_read = operation.function == Function::Count;
-        let Some(key) =
-            operation.key.filter(|_| is_read || operation.function == Function::Increment)
-        else {
+        let is_read = operation.function == OperationFunction::Count;
+        let Some(key) = operation.key.filter(|_| is_read || operation.function == OperationFunction::Increment) else {
             continue;
         };
         let counter = counters.entry(key).or_default();
         match &operation.outcome {
-            Outcome::Ok(_, answer) => {
-                let sum = if let Value::One(sum) = answer.value { sum } else { 0 };
+            OperationOutcome::Ok(_, response) => {
+                let sum = if let HistoryValue::One(sum) = response.value { sum } else { 0 };
                 counter.by_sum.push((sum, is_read, place));
             }
-            Outcome::Open(..) if !is_read => counter.unknown.push(place),
-            Outcome::Open(..) | Outcome::Fail(..) => {}
+            OperationOutcome::Open(..) if !is_read => counter.unknown.push(place),
+            OperationOutcome::Open(..) | OperationOutcome::Fail(..) => {}
         }
     }
-    let (mut verdict, mut sum, mut unknown) = (Verdict::Valid, 0, 0);
+    let (mut verdict, mut sum, mut unknown) = (CheckerVerdict::Valid, 0, 0);
     for counter in counters.values_mut() {
         counter.by_sum.sort_unstable();
         sum += counter.by_sum.last().map_or(0, |last| last.0);
         unknown += counter.unknown.len();
         if let Err((why, places)) = counter.check(&history.operations) {
-            let found = CounterExample::of(history, why, places);
-            verdict = verdict.and(Verdict::Invalid(found));
+            let found = CounterExample::new(history, why, places);
+            verdict = verdict.most_severe(CheckerVerdict::Invalid(found));
         }
     }
     let count = counters.len();
-    let grounds = format!("{count} counters up to {sum}, {unknown} increments of unknown outcome");
-    (count != 0).then_some(Finding { checker: "counter", verdict, grounds })
+    let evidence = format!("{count} counters up to {sum}, {unknown} increments of unknown outcome");
+    (count != 0).then_some(CheckerFinding { checker: "counter", verdict, evidence })
 }
 
-impl Counter {
+impl CounterHistory {
     /// Checks the only possible order.
-    pub(super) fn check(&self, operations: &[Operation]) -> Result<(), (String, Vec<usize>)> {
+    pub(super) fn check(&self, operations: &[ClientOperation]) -> Result<(), (String, Vec<usize>)> {
         let mut unknown = self.unknown.iter();
         // The sum so far, and which operation so far began last.
         let (mut sum, mut latest) = (0, None::<usize>);
@@ -76,25 +73,18 @@ impl Counter {
             let began_last = |one: &usize| operations[*one].call.index;
             for _ in 0..missing {
                 let Some(&other) = unknown.next() else {
-                    let why =
-                        format!("it was told {result}, where {sum} increments can have been made");
+                    let why = format!("it was told {result}, where {sum} increments can have been made");
                     return Err((why, latest.into_iter().chain([place]).collect()));
                 };
                 latest = latest.into_iter().chain([other]).max_by_key(began_last);
                 sum += 1;
             }
             if !is_read && result <= sum {
-                return Err((
-                    format!("two increments were told {result}"),
-                    self.increments_to(result),
-                ));
+                return Err((format!("two increments were told {result}"), self.increments_returning(result)));
             }
             sum = result;
-            if let Some(later) = latest.filter(|it| operations[place].end_index() < began_last(it))
-            {
-                let why = format!(
-                    "it was told {result}, and one that began after it had ended was told no more"
-                );
+            if let Some(later) = latest.filter(|it| operations[place].end_index() < began_last(it)) {
+                let why = format!("it was told {result}, and one that began after it had ended was told no more");
                 return Err((why, vec![later, place]));
             }
             latest = latest.into_iter().chain([place]).max_by_key(began_last);
@@ -102,7 +92,7 @@ impl Counter {
         Ok(())
     }
 
-    fn increments_to(&self, sum: u64) -> Vec<usize> {
+    fn increments_returning(&self, sum: u64) -> Vec<usize> {
         let found = self.by_sum.iter().filter(|(result, is_read, _)| *result == sum && !is_read);
         found.map(|(.., place)| *place).collect()
     }

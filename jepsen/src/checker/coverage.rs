@@ -13,16 +13,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::checker::linearizable::promised;
-use crate::checker::{Finding, Verdict};
+use crate::checker::linearizable::effective_read_mode;
+use crate::checker::{CheckerFinding, CheckerVerdict};
 use crate::history::{
-    Fault, Function, History, KeyId, Mode, Operation, Outcome, Term, Value, faults,
+    ClientOperation, FaultInterval, HistoryValue, KeyId, ObservedTerm, OperationFunction, OperationHistory,
+    OperationOutcome, ReadMode, collect_faults,
 };
 
 /// The minimum coverage required.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Minima {
+pub(crate) struct CoverageMinimums {
     /// Acknowledged operations.
     pub(crate) ok: u64,
     /// Of each function that was tried.
@@ -34,7 +35,7 @@ pub(crate) struct Minima {
     /// The number of shards, each of which must have acknowledged something. 0: unknown.
     pub(crate) shards: u32,
     /// In which modes clients read: there must be an answer to a read in each.
-    pub(crate) modes: BTreeSet<Mode>,
+    pub(crate) modes: BTreeSet<ReadMode>,
     /// Nodes whose replicas must report a state hash after the last heal.
     pub(crate) nodes: BTreeSet<u32>,
     /// Whether the history must have the mark of its end.
@@ -52,7 +53,7 @@ pub(crate) struct Minima {
     pub(crate) changes_hit: u64,
 }
 
-impl Default for Minima {
+impl Default for CoverageMinimums {
     fn default() -> Self {
         Self {
             ok: 100,
@@ -72,28 +73,26 @@ impl Default for Minima {
     }
 }
 
-/// What was done.
 #[derive(Debug, Default)]
-struct Counts {
+struct CoverageCounts {
     ok: u64,
-    functions: BTreeMap<Function, u64>,
+    functions: BTreeMap<OperationFunction, u64>,
     phases: BTreeMap<&'static str, u64>,
     shards: BTreeMap<u32, u64>,
-    modes: BTreeMap<Mode, u64>,
-    /// How often each node told a hash after the last heal.
+    modes: BTreeMap<ReadMode, u64>,
+    /// How often each node reported a hash after the last heal.
     hashes: BTreeMap<u32, u64>,
-    terms: BTreeSet<(u32, Term)>,
+    terms: BTreeSet<(u32, ObservedTerm)>,
 }
 
-/// Membership changes that the cluster made.
 #[derive(Debug, Default)]
-struct Changes<'a> {
-    made: BTreeMap<&'a str, u64>,
+struct MembershipChangeCounts<'a> {
+    completed: BTreeMap<&'a str, u64>,
     hit: u64,
 }
 
-pub(crate) fn coverage(history: &History, minima: &Minima) -> Finding {
-    let counts = Counts::of(history);
+pub(crate) fn check_coverage(history: &OperationHistory, minima: &CoverageMinimums) -> CheckerFinding {
+    let counts = CoverageCounts::from_history(history);
     let leader_changes = counts.leader_changes();
     let mut missed = Vec::new();
     let mut least = |what: String, count: u64, least: u64| {
@@ -103,7 +102,7 @@ pub(crate) fn coverage(history: &History, minima: &Minima) -> Finding {
     };
     least("acknowledged operations".to_owned(), counts.ok, minima.ok);
     for (function, count) in &counts.functions {
-        least(format!("acknowledged {}", function.word()), *count, minima.ok_per_function);
+        least(format!("acknowledged {}", function.as_str()), *count, minima.ok_per_function);
     }
     for (phase, count) in &counts.phases {
         least(format!("acknowledged {phase}"), *count, minima.ok_per_phase);
@@ -123,32 +122,32 @@ pub(crate) fn coverage(history: &History, minima: &Minima) -> Finding {
         least(format!("hashes of states told by n{node} in the end"), count, 1);
     }
     least("changes of leader".to_owned(), leader_changes, minima.leader_changes);
-    let faults = faults(history);
+    let faults = collect_faults(history);
     for (name, count) in &minima.faults {
-        let bit = faults.iter().filter(|fault| fault.name == *name && fault.bit == Some(true));
+        let bit = faults.iter().filter(|fault| fault.name == *name && fault.took_effect == Some(true));
         least(format!("{name} with evidence"), bit.count() as u64, *count);
     }
     if 0 < minima.evictions {
-        least("keys evicted".to_owned(), evicted(history), minima.evictions);
+        least("keys evicted".to_owned(), count_evictions(history), minima.evictions);
     }
-    let changes = Changes::of(&faults);
-    least("changes of members".to_owned(), changes.moving(), minima.changes);
+    let changes = MembershipChangeCounts::from_faults(&faults);
+    least("changes of members".to_owned(), changes.replica_moving_count(), minima.changes);
     least("changes of members hit midway".to_owned(), changes.hit, minima.changes_hit);
     // A change known to have been rejected counts neither way.
-    for fault in faults.iter().filter(|fault| fault.bit != Some(true) && !fault.void) {
+    for fault in faults.iter().filter(|fault| fault.took_effect != Some(true) && !fault.is_excused) {
         let (name, at_ms) = (&fault.name, fault.from_ns / 1_000_000);
         missed.push(format!("nothing shows that the {name} at {at_ms} ms did anything"));
     }
-    missed.extend(cut(history, minima));
+    missed.extend(truncation_reason(history, minima));
     let more = missed.len().saturating_sub(3);
     let verdict = if missed.is_empty() {
-        Verdict::Valid
+        CheckerVerdict::Valid
     } else {
         missed.truncate(3);
         let rest = if more == 0 { String::new() } else { format!("; and {more} more") };
-        Verdict::Unknown(format!("{}{rest}", missed.join("; ")))
+        CheckerVerdict::Unknown(format!("{}{rest}", missed.join("; ")))
     };
-    let grounds = format!(
+    let evidence = format!(
         "{} acknowledged of {}, by {} shards, {leader_changes} changes of leader, {} faults{}",
         counts.ok,
         history.operations.len(),
@@ -156,52 +155,51 @@ pub(crate) fn coverage(history: &History, minima: &Minima) -> Finding {
         faults.len(),
         changes.summary()
     );
-    Finding { checker: "coverage", verdict, grounds }
+    CheckerFinding { checker: "coverage", verdict, evidence }
 }
 
 /// Counts definite evictions: a read missed a key written without a ttl, and no removal was invoked
 /// before it completed.
-fn evicted(history: &History) -> u64 {
+fn count_evictions(history: &OperationHistory) -> u64 {
     let mut written: BTreeMap<KeyId, u64> = BTreeMap::new();
     let mut removed: BTreeMap<KeyId, u64> = BTreeMap::new();
     let of_keys = || history.operations.iter().filter_map(|it| Some((it.key?, it)));
     for (key, operation) in of_keys() {
-        let writes = matches!(operation.function, Function::Write | Function::Cas);
-        if operation.function == Function::Delete || writes && operation.ttl_ms.is_some() {
+        let writes = matches!(operation.function, OperationFunction::Write | OperationFunction::Cas);
+        if operation.function == OperationFunction::Delete || writes && operation.ttl_ms.is_some() {
             removed.entry(key).or_insert(operation.call.index);
-        } else if writes && operation.answer().is_some() {
+        } else if writes && operation.ok_payload().is_some() {
             let end = written.entry(key).or_insert(u64::MAX);
             *end = operation.end_index().min(*end);
         }
     }
-    let misses = |(key, read): &(KeyId, &Operation)| {
-        let is_read = read.function == Function::Read && promised(read) != Some(Mode::Stale);
+    let misses = |(key, read): &(KeyId, &ClientOperation)| {
+        let is_read = read.function == OperationFunction::Read && effective_read_mode(read) != Some(ReadMode::Stale);
         is_read
-            && read.answer().is_some_and(|answer| answer.value == Value::Null)
+            && read.ok_payload().is_some_and(|response| response.value == HistoryValue::Null)
             && written.get(key).is_some_and(|end| *end < read.call.index)
             && removed.get(key).is_none_or(|call| read.end_index() < *call)
     };
     of_keys().filter(misses).map(|(key, _)| key).collect::<BTreeSet<_>>().len() as u64
 }
 
-/// Why the history is incomplete, if it is.
-fn cut(history: &History, minima: &Minima) -> Option<String> {
-    match history.cut_bytes {
-        Some(bytes) => Some(format!(
-            "the history was cut: its last line is unfinished, and {bytes} bytes of it are left out"
-        )),
-        None if minima.ended && !history.ended => {
+fn truncation_reason(history: &OperationHistory, minima: &CoverageMinimums) -> Option<String> {
+    match history.truncated_bytes {
+        Some(bytes) => {
+            Some(format!("the history was cut: its last line is unfinished, and {bytes} bytes of it are left out"))
+        }
+        None if minima.ended && !history.has_end_marker => {
             Some("the history was cut: it lacks the mark of its end".to_owned())
         }
         None => None,
     }
 }
 
-impl Counts {
-    fn of(history: &History) -> Self {
+impl CoverageCounts {
+    fn from_history(history: &OperationHistory) -> Self {
         let mut counts = Self::default();
         let broken_ns = history.faults.first().map(|event| event.time_ns);
-        let healings = history.faults.iter().filter(|event| event.function == Function::Heal);
+        let healings = history.faults.iter().filter(|event| event.function == OperationFunction::Heal);
         let healed_ns = healings.map(|event| event.time_ns).max();
         for operation in &history.operations {
             let of_function = counts.functions.entry(operation.function).or_default();
@@ -212,16 +210,16 @@ impl Counts {
                 _ => "before the first fault",
             };
             let of_phase = counts.phases.entry(phase).or_default();
-            let Outcome::Ok(_, answer) = &operation.outcome else { continue };
+            let OperationOutcome::Ok(_, response) = &operation.outcome else { continue };
             counts.ok += 1;
             *of_function += 1;
             *of_phase += 1;
             if let Some(mode) = operation.mode {
                 *counts.modes.entry(mode).or_default() += 1;
             }
-            let Some(shard) = answer.shard else { continue };
+            let Some(shard) = response.shard else { continue };
             *counts.shards.entry(shard).or_default() += 1;
-            counts.terms.extend(answer.term.map(|term| (shard, term)));
+            counts.terms.extend(response.term.map(|term| (shard, term)));
         }
         let is_last = |time_ns: u64| healed_ns.is_none_or(|healed_ns| healed_ns <= time_ns);
         for event in history.comparisons.iter().filter(|event| is_last(event.time_ns)) {
@@ -245,29 +243,25 @@ impl Counts {
     }
 }
 
-impl<'a> Changes<'a> {
-    fn of(faults: &'a [Fault]) -> Self {
+impl<'a> MembershipChangeCounts<'a> {
+    fn from_faults(faults: &'a [FaultInterval]) -> Self {
         let mut changes = Self::default();
-        let broken: Vec<_> = faults.iter().filter(|it| it.bit == Some(true)).collect();
+        let broken: Vec<_> = faults.iter().filter(|it| it.took_effect == Some(true)).collect();
         for (fault, change) in broken.iter().filter_map(|it| Some((it, it.change.as_ref()?))) {
-            *changes.made.entry(&change.kind).or_default() += 1;
-            let hits =
-                |it: &&Fault| it.name != fault.name && change.during_ns.contains(&it.from_ns);
+            *changes.completed.entry(&change.kind).or_default() += 1;
+            let hits = |it: &&FaultInterval| it.name != fault.name && change.during_ns.contains(&it.from_ns);
             changes.hit += u64::from(broken.iter().copied().any(|it| hits(&it)));
         }
         changes
     }
 
-    /// Counts those that move replicas.
-    fn moving(&self) -> u64 {
-        self.made.iter().filter(|(kind, _)| **kind != "drain").map(|(_, count)| count).sum()
+    fn replica_moving_count(&self) -> u64 {
+        self.completed.iter().filter(|(kind, _)| **kind != "drain").map(|(_, count)| count).sum()
     }
 
-    /// Returns their summary, if there are any.
     fn summary(&self) -> String {
-        let made: Vec<_> =
-            self.made.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
-        let all: u64 = self.made.values().sum();
+        let made: Vec<_> = self.completed.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
+        let all: u64 = self.completed.values().sum();
         match all {
             0 => String::new(),
             _ => {

@@ -18,34 +18,35 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::checker::op::{Op, Step};
-use crate::checker::solvers::{Budget, Search, WitnessError, Zones, search, witness, zones};
-use crate::checker::{CounterExample, Finding, Verdict};
+use crate::checker::op::{RegisterOp, RegisterStep};
+use crate::checker::solvers::{
+    ClaimedOrderError, OrderSearchResult, SearchBudget, ZoneCheckResult, check_by_zones, search_linearization,
+    verify_claimed_order,
+};
+use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
 use crate::history::{
-    Answer, Function, History, KeyId, Mode, Operation, Outcome, Stopwatch, Value,
+    ClientOperation, EventPayload, HistoryValue, KeyId, OperationFunction, OperationHistory, OperationOutcome,
+    ReadMode, Stopwatch,
 };
 
-/// How a key was decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Method {
-    /// By the order that its answers claim.
+pub(crate) enum SolverKind {
+    /// By the order that the responses claim.
     Witness,
     Zones,
     Search,
 }
 
-/// What is known of a key.
 #[derive(Clone, Debug)]
-pub(crate) struct Decision {
-    pub(crate) by: Method,
-    pub(crate) answer: Order,
+pub(crate) struct KeyCheckResult {
+    pub(crate) solver: SolverKind,
+    pub(crate) result: Linearizability,
     /// Why the order claimed by its responses is not a proof.
-    pub(crate) refuted: Option<WitnessError>,
+    pub(crate) witness_error: Option<ClaimedOrderError>,
 }
 
-/// Whether a key is linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Order {
+pub(crate) enum Linearizability {
     Yes,
     /// It is not; these operations are a starting point.
     No(Vec<usize>),
@@ -53,94 +54,94 @@ pub(crate) enum Order {
     GaveUp(&'static str),
 }
 
-/// Decides one key, whose unseen open writes were left out.
-pub(crate) fn decide(ops: &[Op], budget: Budget) -> Decision {
-    let refuted = match witness(ops) {
-        Ok(()) => return Decision { by: Method::Witness, answer: Order::Yes, refuted: None },
+/// Decides one key, whose unobserved open writes were left out.
+pub(crate) fn check_key(ops: &[RegisterOp], budget: SearchBudget) -> KeyCheckResult {
+    let refuted = match verify_claimed_order(ops) {
+        Ok(()) => {
+            return KeyCheckResult { solver: SolverKind::Witness, result: Linearizability::Yes, witness_error: None };
+        }
         Err(refuted) => refuted,
     };
-    let (by, answer) = match zones(ops) {
-        Zones::Linearizable => (Method::Zones, Order::Yes),
-        Zones::Illegal(shown) => (Method::Zones, Order::No(shown)),
-        Zones::Beyond => (Method::Search, by_search(ops, &refuted, budget)),
+    let (solver, result) = match check_by_zones(ops) {
+        ZoneCheckResult::Linearizable => (SolverKind::Zones, Linearizability::Yes),
+        ZoneCheckResult::Illegal(shown) => (SolverKind::Zones, Linearizability::No(shown)),
+        ZoneCheckResult::NotApplicable => (SolverKind::Search, decide_by_search(ops, &refuted, budget)),
     };
-    Decision { by, answer, refuted: Some(refuted) }
+    KeyCheckResult { solver, result, witness_error: Some(refuted) }
 }
 
 /// Searches first near where the witness failed: an illegal fragment settles the key cheaply.
-fn by_search(ops: &[Op], refuted: &WitnessError, budget: Budget) -> Order {
-    let near = refuted.places();
-    let brief = Budget { time: budget.time / 8, ..budget };
-    if !matches!(refuted, WitnessError::Silent(_))
-        && let Some(part) = minimise(ops, &near, brief)
+fn decide_by_search(ops: &[RegisterOp], refuted: &ClaimedOrderError, budget: SearchBudget) -> Linearizability {
+    let near = refuted.op_indexes();
+    let brief = SearchBudget { time: budget.time / 8, ..budget };
+    if !matches!(refuted, ClaimedOrderError::NoVersions(_))
+        && let Some(part) = minimise_violation(ops, &near, brief)
     {
-        let shown = |op: &Op| part.ops.iter().any(|other| other.place == op.place);
-        return Order::No((0..ops.len()).filter(|&i| shown(&ops[i])).collect());
+        let shown = |op: &RegisterOp| part.ops.iter().any(|other| other.op_index == op.op_index);
+        return Linearizability::No((0..ops.len()).filter(|&i| shown(&ops[i])).collect());
     }
-    match search(ops, budget) {
-        Search::Linearizable => Order::Yes,
-        Search::Illegal => Order::No(near),
-        Search::GaveUp(why) => Order::GaveUp(why),
+    match search_linearization(ops, budget) {
+        OrderSearchResult::Linearizable => Linearizability::Yes,
+        OrderSearchResult::Illegal => Linearizability::No(near),
+        OrderSearchResult::GaveUp(why) => Linearizability::GaveUp(why),
     }
 }
 
-impl WitnessError {
-    /// The operations that it is about.
-    pub(crate) fn places(&self) -> Vec<usize> {
+impl ClaimedOrderError {
+    pub(crate) fn op_indexes(&self) -> Vec<usize> {
         match *self {
-            Self::Silent(one) | Self::Illegal(one, None) => vec![one],
-            Self::Versions(one, other)
-            | Self::Order(one, other)
-            | Self::Illegal(one, Some(other)) => vec![one, other],
+            Self::NoVersions(one) | Self::Illegal(one, None) => vec![one],
+            Self::VersionMismatch(one, other) | Self::RealTimeOrder(one, other) | Self::Illegal(one, Some(other)) => {
+                vec![one, other]
+            }
         }
     }
 }
 
 /// Checks all keys, with or without lease reads. Also returns the false order claims of linearizable keys.
-pub(crate) fn linearizable(
-    history: &History,
-    registers: &[Register],
+pub(crate) fn check_linearizability(
+    history: &OperationHistory,
+    registers: &[RegisterHistory],
     leases: bool,
-    budget: Budget,
-) -> (Finding, Vec<CounterExample>) {
+    budget: SearchBudget,
+) -> (CheckerFinding, Vec<CounterExample>) {
     let watch = Stopwatch::start();
-    let mut verdict = downgraded(history, leases).map_or(Verdict::Valid, Verdict::Invalid);
-    let mut tally = Tally::default();
+    let mut verdict = find_downgraded_read(history, leases).map_or(CheckerVerdict::Valid, CheckerVerdict::Invalid);
+    let mut tally = SolverCounts::default();
     let mut false_claims = Vec::new();
-    for register in registers.iter().filter(|register| !leases || register.leased) {
-        let ops = register.relevant(history, leases);
+    for register in registers.iter().filter(|register| !leases || register.has_lease_reads) {
+        let ops = register.relevant_ops(history, leases);
         let left = budget.time.saturating_sub(watch.elapsed());
-        let decision = decide(&ops, Budget { time: left, ..budget });
+        let decision = check_key(&ops, SearchBudget { time: left, ..budget });
         tally.add(&ops, &decision);
-        let is_first = !matches!(verdict, Verdict::Invalid(_));
-        verdict = verdict.and(match decision.answer {
-            Order::Yes => {
-                false_claims.extend(
-                    decision.refuted.and_then(|refuted| false_claim(history, &ops, &refuted)),
-                );
-                Verdict::Valid
+        let is_first = !matches!(verdict, CheckerVerdict::Invalid(_));
+        verdict = verdict.most_severe(match decision.result {
+            Linearizability::Yes => {
+                false_claims
+                    .extend(decision.witness_error.and_then(|refuted| false_order_claim(history, &ops, &refuted)));
+                CheckerVerdict::Valid
             }
-            Order::No(shown) if is_first => {
-                Verdict::Invalid(explain(history, &ops, &shown, budget))
+            Linearizability::No(shown) if is_first => {
+                CheckerVerdict::Invalid(build_counter_example(history, &ops, &shown, budget))
             }
             // One counter-example is enough; the others are only counted.
-            Order::No(_) => Verdict::Valid,
-            Order::GaveUp(why) => Verdict::Unknown(format!(
+            Linearizability::No(_) => CheckerVerdict::Valid,
+            Linearizability::GaveUp(why) => CheckerVerdict::Unknown(format!(
                 "{}: {why} before {} operations were ordered",
-                ops.first().map_or("a key", |op| key_of(history, op)),
+                ops.first().map_or("a key", |op| key_name(history, op)),
                 ops.len()
             )),
         });
     }
     if tally.ops == 0 {
-        verdict = verdict.and(Verdict::Unknown("there is nothing to check".to_owned()));
+        verdict = verdict.most_severe(CheckerVerdict::Unknown("there is nothing to check".to_owned()));
     }
     let checker = if leases { "lease" } else { "linearizable" };
-    (Finding { checker, verdict, grounds: tally.grounds() }, false_claims)
+    (CheckerFinding { checker, verdict, evidence: tally.summary() }, false_claims)
 }
 
 #[derive(Default)]
-struct Tally {
+struct SolverCounts {
     ops: usize,
     witness: usize,
     zones: usize,
@@ -148,21 +149,21 @@ struct Tally {
     invalid: usize,
 }
 
-impl Tally {
-    fn add(&mut self, ops: &[Op], decision: &Decision) {
+impl SolverCounts {
+    fn add(&mut self, ops: &[RegisterOp], decision: &KeyCheckResult) {
         if ops.is_empty() {
             return;
         }
         self.ops += ops.len();
-        self.invalid += usize::from(matches!(decision.answer, Order::No(_)));
-        match decision.by {
-            Method::Witness => self.witness += 1,
-            Method::Zones => self.zones += 1,
-            Method::Search => self.search += 1,
+        self.invalid += usize::from(matches!(decision.result, Linearizability::No(_)));
+        match decision.solver {
+            SolverKind::Witness => self.witness += 1,
+            SolverKind::Zones => self.zones += 1,
+            SolverKind::Search => self.search += 1,
         }
     }
 
-    fn grounds(&self) -> String {
+    fn summary(&self) -> String {
         let Self { ops, witness, zones, search, invalid } = self;
         let keys = witness + zones + search;
         let wrong = if *invalid == 0 { String::new() } else { format!("; wrong: {invalid}") };
@@ -173,66 +174,71 @@ impl Tally {
     }
 }
 
-fn key_of<'a>(history: &'a History, op: &Op) -> &'a str {
-    history.operations[op.place].key.map_or("", |key| history.key(key))
+fn key_name<'a>(history: &'a OperationHistory, op: &RegisterOp) -> &'a str {
+    history.operations[op.op_index].key.map_or("", |key| history.key_name(key))
 }
 
 /// A key that is linearizable, but not in the order that its responses claim.
-fn false_claim(history: &History, ops: &[Op], refuted: &WitnessError) -> Option<CounterExample> {
+fn false_order_claim(
+    history: &OperationHistory,
+    ops: &[RegisterOp],
+    refuted: &ClaimedOrderError,
+) -> Option<CounterExample> {
     let why = match refuted {
-        WitnessError::Silent(_) => return None,
-        WitnessError::Versions(..) => "two answers name different versions of one value",
-        WitnessError::Order(..) => {
+        ClaimedOrderError::NoVersions(_) => return None,
+        ClaimedOrderError::VersionMismatch(..) => "two answers name different versions of one value",
+        ClaimedOrderError::RealTimeOrder(..) => {
             "by their revisions and counts the first of these comes after the second, which began \
              only when it had ended"
         }
-        WitnessError::Illegal(..) => {
-            "at the place that its revision or count gives it, it cannot happen"
-        }
+        ClaimedOrderError::Illegal(..) => "at the place that its revision or count gives it, it cannot happen",
     };
-    let places = refuted.places().iter().map(|&i| ops[i].place).collect();
-    Some(CounterExample::of(history, why.to_owned(), places))
+    let places = refuted.op_indexes().iter().map(|&i| ops[i].op_index).collect();
+    Some(CounterExample::new(history, why.to_owned(), places))
 }
 
-/// An answer that promises less than was asked for.
-fn downgraded(history: &History, leases: bool) -> Option<CounterExample> {
-    let asked = if leases { Mode::Lease } else { Mode::Linearizable };
+/// Finds a response with a weaker consistency than was requested.
+fn find_downgraded_read(history: &OperationHistory, leases: bool) -> Option<CounterExample> {
+    let asked = if leases { ReadMode::Lease } else { ReadMode::Linearizable };
     let less = history.operations.iter().position(|operation| {
-        let promised = promised(operation);
-        operation.function == Function::Read
+        let promised = effective_read_mode(operation);
+        operation.function == OperationFunction::Read
             && operation.mode == Some(asked)
             && promised.is_some_and(|promised| asked < promised)
     });
     let why = "the answer promises less than was asked for".to_owned();
-    less.map(|place| CounterExample::of(history, why, vec![place]))
+    less.map(|place| CounterExample::new(history, why, vec![place]))
 }
 
-/// Makes a counter-example of a key that is not linearizable.
-fn explain(history: &History, ops: &[Op], shown: &[usize], budget: Budget) -> CounterExample {
-    let budget = Budget { time: budget.time.max(Duration::from_secs(2)) / 2, ..budget };
-    let (part, minimal) = match minimise(ops, shown, budget) {
+fn build_counter_example(
+    history: &OperationHistory,
+    ops: &[RegisterOp],
+    shown: &[usize],
+    budget: SearchBudget,
+) -> CounterExample {
+    let budget = SearchBudget { time: budget.time.max(Duration::from_secs(2)) / 2, ..budget };
+    let (part, minimal) = match minimise_violation(ops, shown, budget) {
         Some(part) => (part.ops, part.minimal),
         None => (shown.iter().map(|&i| ops[i]).collect(), false),
     };
-    let places = part.iter().map(|op| op.place).collect();
-    let found = CounterExample::of(history, reason(&part).to_owned(), places);
+    let places = part.iter().map(|op| op.op_index).collect();
+    let found = CounterExample::new(history, describe_violation(&part).to_owned(), places);
     CounterExample { minimal, ..found }
 }
 
-/// Says in words what is wrong with a part that has no legal order.
-fn reason(part: &[Op]) -> &'static str {
-    let maker = |value| part.iter().find(|op| op.made() == Some(value));
+fn describe_violation(part: &[RegisterOp]) -> &'static str {
+    let maker = |value| part.iter().find(|op| op.written_value() == Some(value));
     for op in part {
-        let Some(Some(seen)) = op.saw() else { continue };
+        let Some(Some(seen)) = op.observed_value() else { continue };
         match maker(seen) {
             None => return "a value was seen that nobody wrote",
-            Some(maker) if op.is_before(maker) => {
+            Some(maker) if op.ends_before(maker) => {
                 return "a value was seen before its write had begun";
             }
             Some(_) => {}
         }
     }
-    let reads = part.iter().filter(|op| matches!(op.step, Step::Read(_))).count();
+    let reads = part.iter().filter(|op| matches!(op.step, RegisterStep::Read(_))).count();
     match (part.len() - reads, reads) {
         (_, 1) => "a read missed a write that had been acknowledged before it began",
         (_, 2..) => "these reads saw the key go back to what it had been before",
@@ -242,86 +248,90 @@ fn reason(part: &[Op]) -> &'static str {
 
 /// A key as a register: what its operations did to it, without the rest.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Register {
+pub(crate) struct RegisterHistory {
     /// Its operations, in the order of their invocations.
-    pub(crate) ops: Vec<Op>,
+    pub(crate) ops: Vec<RegisterOp>,
     /// Some of its values expire, so values alone cannot show whether an absence is legal.
     pub(crate) expires: bool,
-    /// Some of its answered reads asked for a lease, or promise one.
-    pub(crate) leased: bool,
+    /// Some of its completed reads requested or declare lease consistency.
+    pub(crate) has_lease_reads: bool,
 }
 
-/// Values by key and version, as acknowledged answers tell them.
-type Versions = BTreeMap<(KeyId, u64), u64>;
+/// Values by key and version, from acknowledged responses.
+type ValuesByVersion = BTreeMap<(KeyId, u64), u64>;
 
 /// Returns the registers of a history, by [`crate::history::KeyId`], without stale reads. `evicts`: keys may vanish.
-pub(crate) fn registers(history: &History, evicts: bool) -> Vec<Register> {
-    let mut registers = vec![Register::default(); history.keys.len()];
-    let versions = versions(history);
+pub(crate) fn build_registers(history: &OperationHistory, evicts: bool) -> Vec<RegisterHistory> {
+    let mut registers = vec![RegisterHistory::default(); history.keys.len()];
+    let versions = values_by_version(history);
     for (place, operation) in history.operations.iter().enumerate() {
         let Some(key) = operation.key else { continue };
         let register = &mut registers[key.0 as usize];
-        let ttl = operation.ttl_ms.is_some() && operation.function != Function::Read;
+        let ttl = operation.ttl_ms.is_some() && operation.function != OperationFunction::Read;
         register.expires |= ttl;
-        let lease = Some(Mode::Lease);
-        let leased = operation.mode == lease || promised(operation) == lease;
-        register.leased |= operation.answer().is_some() && leased;
-        let op = op(place, operation, &versions);
-        register.ops.extend(op.map(|op| if evicts { op.of_cache() } else { op }));
+        let lease = Some(ReadMode::Lease);
+        let leased = operation.mode == lease || effective_read_mode(operation) == lease;
+        register.has_lease_reads |= operation.ok_payload().is_some() && leased;
+        let op = to_register_op(place, operation, &versions);
+        register.ops.extend(op.map(|op| if evicts { op.allowing_eviction() } else { op }));
     }
     registers
 }
 
-/// What the answer to a read promises: what it says itself, or else what was asked for.
-pub(crate) fn promised(operation: &Operation) -> Option<Mode> {
-    operation.answer().and_then(|answer| answer.mode).or(operation.mode)
+/// The consistency that the response declares, or else the requested one.
+pub(crate) fn effective_read_mode(operation: &ClientOperation) -> Option<ReadMode> {
+    operation.ok_payload().and_then(|response| response.mode).or(operation.mode)
 }
 
 /// Converts an operation to a step. `None` if it had no effect and saw nothing, or is not a
 /// register operation.
-fn op(place: usize, operation: &Operation, versions: &Versions) -> Option<Op> {
-    let (answer, step) = match &operation.outcome {
-        Outcome::Ok(_, answer) => (Some(&**answer), step(operation, Some(answer))?),
-        Outcome::Open(..) => (None, step(operation, None)?),
-        Outcome::Fail(_, _, told) => {
-            let answer = told.as_deref()?;
-            (Some(answer), shown(operation, answer, versions)?)
+fn to_register_op(op_index: usize, operation: &ClientOperation, versions: &ValuesByVersion) -> Option<RegisterOp> {
+    let (response, step) = match &operation.outcome {
+        OperationOutcome::Ok(_, response) => (Some(&**response), to_register_step(operation, Some(response))?),
+        OperationOutcome::Open(..) => (None, to_register_step(operation, None)?),
+        OperationOutcome::Fail(_, _, told) => {
+            let response = told.as_deref()?;
+            (Some(response), failed_condition_step(operation, response, versions)?)
         }
     };
-    Some(Op {
-        place,
+    Some(RegisterOp {
+        op_index,
         call: operation.call.index,
         end: operation.end_index(),
         step,
-        revision: answer.and_then(|answer| answer.revision),
-        applied: answer.and_then(|answer| answer.applied),
-        log_time_ms: answer.and_then(|answer| answer.log_time_ms),
+        revision: response.and_then(|response| response.revision),
+        applied: response.and_then(|response| response.applied),
+        log_time_ms: response.and_then(|response| response.log_time_ms),
     })
 }
 
 /// What a failed condition observed, derived from the reported version. `None`: that version's
 /// value is unknown.
-fn shown(operation: &Operation, answer: &Answer, versions: &Versions) -> Option<Step> {
-    match answer.revision {
-        None => Some(Step::Read(None)),
+fn failed_condition_step(
+    operation: &ClientOperation,
+    response: &EventPayload,
+    versions: &ValuesByVersion,
+) -> Option<RegisterStep> {
+    match response.revision {
+        None => Some(RegisterStep::Read(None)),
         Some(revision) => {
             let value = versions.get(&(operation.key?, revision))?;
-            Some(Step::Read(Some(*value)))
+            Some(RegisterStep::Read(Some(*value)))
         }
     }
 }
 
-fn versions(history: &History) -> Versions {
-    let mut versions = Versions::new();
+fn values_by_version(history: &OperationHistory) -> ValuesByVersion {
+    let mut versions = ValuesByVersion::new();
     for operation in &history.operations {
-        let Some((key, answer)) = operation.key.zip(operation.answer()) else { continue };
-        let value = match (operation.function, &operation.value, &answer.value) {
-            (Function::Read, _, Value::One(value))
-            | (Function::Write | Function::Add, Value::One(value), _)
-            | (Function::Cas, Value::Pair(_, value), _) => *value,
+        let Some((key, response)) = operation.key.zip(operation.ok_payload()) else { continue };
+        let value = match (operation.function, &operation.value, &response.value) {
+            (OperationFunction::Read, _, HistoryValue::One(value))
+            | (OperationFunction::Write | OperationFunction::Add, HistoryValue::One(value), _)
+            | (OperationFunction::Cas, HistoryValue::Pair(_, value), _) => *value,
             _ => continue,
         };
-        if let Some(revision) = answer.revision {
+        if let Some(revision) = response.revision {
             // Two values with one version are left to the certificate checker.
             versions.entry((key, revision)).or_insert(value);
         }
@@ -329,54 +339,58 @@ fn versions(history: &History) -> Versions {
     versions
 }
 
-fn step(operation: &Operation, answer: Option<&Answer>) -> Option<Step> {
+fn to_register_step(operation: &ClientOperation, response: Option<&EventPayload>) -> Option<RegisterStep> {
     match (operation.function, &operation.value) {
-        (Function::Read, _) if promised(operation) != Some(Mode::Stale) => match answer?.value {
-            Value::Null => Some(Step::Read(None)),
-            Value::One(value) => Some(Step::Read(Some(value))),
-            Value::Pair(..) | Value::Many(_) => None,
-        },
-        (Function::Write | Function::Add, Value::One(value)) => Some(Step::Write(*value)),
-        (Function::Cas, Value::Pair(old, new)) => Some(Step::Cas(*old, *new)),
-        (Function::Delete, _) => Some(Step::Delete),
+        (OperationFunction::Read, _) if effective_read_mode(operation) != Some(ReadMode::Stale) => {
+            match response?.value {
+                HistoryValue::Null => Some(RegisterStep::Read(None)),
+                HistoryValue::One(value) => Some(RegisterStep::Read(Some(value))),
+                HistoryValue::Pair(..) | HistoryValue::Many(_) => None,
+            }
+        }
+        (OperationFunction::Write | OperationFunction::Add, HistoryValue::One(value)) => {
+            Some(RegisterStep::Write(*value))
+        }
+        (OperationFunction::Cas, HistoryValue::Pair(old, new)) => Some(RegisterStep::Cas(*old, *new)),
+        (OperationFunction::Delete, _) => Some(RegisterStep::Delete),
         _ => None,
     }
 }
 
-impl Register {
+impl RegisterHistory {
     /// Returns the operations that bear on linearizability: without lease reads unless they are
     /// asked for, without open operations that nobody saw, and of a key that expires without what
     /// expiry can explain.
     ///
     /// An open write whose value was never observed or expected can be dropped: it need not take
     /// effect, and if an order with it is legal, so is the order without it.
-    pub(crate) fn relevant(&self, history: &History, leases: bool) -> Vec<Op> {
-        let lease = |op: &&Op| promised(&history.operations[op.place]) == Some(Mode::Lease);
-        let mut ops: Vec<Op> = self.ops.iter().filter(|op| leases || !lease(op)).copied().collect();
+    pub(crate) fn relevant_ops(&self, history: &OperationHistory, leases: bool) -> Vec<RegisterOp> {
+        let lease = |op: &&RegisterOp| effective_read_mode(&history.operations[op.op_index]) == Some(ReadMode::Lease);
+        let mut ops: Vec<RegisterOp> = self.ops.iter().filter(|op| leases || !lease(op)).copied().collect();
         if self.expires {
-            ops.retain(|op| op.step != Step::Read(None));
+            ops.retain(|op| op.step != RegisterStep::Read(None));
             for op in &mut ops {
-                if let Step::Cas(None, new) = op.step {
-                    op.step = Step::Write(new);
+                if let RegisterStep::Cas(None, new) = op.step {
+                    op.step = RegisterStep::Write(new);
                 }
             }
         }
-        without_unseen(&mut ops);
+        drop_unobserved_writes(&mut ops);
         ops
     }
 }
 
 /// Leaves out open writes, and open compare-and-swaps, whose values nobody saw.
-pub(crate) fn without_unseen(ops: &mut Vec<Op>) {
-    if ops.iter().any(|op| matches!(op.step, Step::Refused(_))) {
+pub(crate) fn drop_unobserved_writes(ops: &mut Vec<RegisterOp>) {
+    if ops.iter().any(|op| matches!(op.step, RegisterStep::Refused(_))) {
         return;
     }
     loop {
-        let mut seen: Vec<u64> = ops.iter().filter_map(|op| op.saw().flatten()).collect();
+        let mut seen: Vec<u64> = ops.iter().filter_map(|op| op.observed_value().flatten()).collect();
         seen.sort_unstable();
         let before = ops.len();
         ops.retain(|op| {
-            let unseen = op.made().is_some_and(|made| seen.binary_search(&made).is_err());
+            let unseen = op.written_value().is_some_and(|made| seen.binary_search(&made).is_err());
             !(op.is_open() && unseen)
         });
         // Dropping one may leave the value that it expected unobserved.
@@ -386,10 +400,9 @@ pub(crate) fn without_unseen(ops: &mut Vec<Op>) {
     }
 }
 
-/// A part of a history without a legal order.
 #[derive(Clone, Debug)]
-pub(crate) struct Part {
-    pub(crate) ops: Vec<Op>,
+pub(crate) struct IllegalSubhistory {
+    pub(crate) ops: Vec<RegisterOp>,
     /// None of them can be left out.
     pub(crate) minimal: bool,
 }
@@ -407,53 +420,56 @@ pub(crate) struct Part {
 ///
 /// Returns a part of `ops` that has no legal order, if one can be shown within the budget: around the
 /// operations `hint`, or else in the whole.
-pub(crate) fn minimise(ops: &[Op], hint: &[usize], budget: Budget) -> Option<Part> {
-    let watch = Stopwatch::start();
-    let makers = ops.iter().enumerate().filter_map(|(i, op)| Some((op.made()?, i))).collect();
-    let whole = Whole { ops, makers, budget, watch };
-    let near = whole.closed((0..ops.len()).map(|i| hint.contains(&i)).collect());
+pub(crate) fn minimise_violation(
+    ops: &[RegisterOp],
+    hint: &[usize],
+    budget: SearchBudget,
+) -> Option<IllegalSubhistory> {
+    let stopwatch = Stopwatch::start();
+    let writers = ops.iter().enumerate().filter_map(|(i, op)| Some((op.written_value()?, i))).collect();
+    let whole = HistoryMinimiser { ops, writers, budget, stopwatch };
+    let near = whole.with_dependencies((0..ops.len()).map(|i| hint.contains(&i)).collect());
     let all = vec![true; ops.len()];
     let mut kept = [near, all].into_iter().find(|kept| whole.is_illegal(kept))?;
     let mut piece = ops.len().div_ceil(2).max(1);
     let minimal = loop {
-        let progress = whole.leave_out(&mut kept, piece);
-        if whole.is_late() {
+        let progress = whole.drop_chunks(&mut kept, piece);
+        if whole.is_out_of_time() {
             break false;
         }
         match (piece, progress) {
             (1, false) => break true,
             (1, true) => {}
-            _ => piece = piece.min(count(&kept)).div_ceil(2),
+            _ => piece = piece.min(count_kept(&kept)).div_ceil(2),
         }
     };
-    Some(Part { ops: whole.part(&kept), minimal })
+    Some(IllegalSubhistory { ops: whole.kept_ops(&kept), minimal })
 }
 
-fn count(kept: &[bool]) -> usize {
+fn count_kept(kept: &[bool]) -> usize {
     kept.iter().filter(|kept| **kept).count()
 }
 
-struct Whole<'a> {
-    ops: &'a [Op],
-    /// Who wrote a value.
-    makers: BTreeMap<u64, usize>,
-    budget: Budget,
-    watch: Stopwatch,
+struct HistoryMinimiser<'a> {
+    ops: &'a [RegisterOp],
+    writers: BTreeMap<u64, usize>,
+    budget: SearchBudget,
+    stopwatch: Stopwatch,
 }
 
-impl Whole<'_> {
+impl HistoryMinimiser<'_> {
     /// Leaves out what it can, in pieces of this size; returns whether it could.
-    fn leave_out(&self, kept: &mut Vec<bool>, piece: usize) -> bool {
+    fn drop_chunks(&self, kept: &mut Vec<bool>, piece: usize) -> bool {
         let candidates: Vec<usize> = (0..kept.len()).filter(|&i| kept[i]).collect();
         let mut progress = false;
         for out in candidates.chunks(piece) {
-            if self.is_late() {
+            if self.is_out_of_time() {
                 return progress;
             }
             let mut fewer = kept.clone();
             out.iter().for_each(|&i| fewer[i] = false);
-            let fewer = self.closed(fewer);
-            if count(&fewer) < count(kept) && self.is_illegal(&fewer) {
+            let fewer = self.with_dependencies(fewer);
+            if count_kept(&fewer) < count_kept(kept) && self.is_illegal(&fewer) {
                 *kept = fewer;
                 progress = true;
             }
@@ -462,11 +478,11 @@ impl Whole<'_> {
     }
 
     /// Adds the operations that a subset needs to be valid evidence.
-    fn closed(&self, mut kept: Vec<bool>) -> Vec<bool> {
+    fn with_dependencies(&self, mut kept: Vec<bool>) -> Vec<bool> {
         let mut new: Vec<usize> = (0..kept.len()).filter(|&i| kept[i]).collect();
         while let Some(i) = new.pop() {
-            let seen = self.ops[i].saw().flatten();
-            if let Some(&maker) = seen.and_then(|seen| self.makers.get(&seen))
+            let seen = self.ops[i].observed_value().flatten();
+            if let Some(&maker) = seen.and_then(|seen| self.writers.get(&seen))
                 && !kept[maker]
             {
                 kept[maker] = true;
@@ -479,10 +495,8 @@ impl Whole<'_> {
 
     fn add_deletions(&self, kept: &mut [bool]) {
         let all = || self.ops.iter().enumerate();
-        let mut writes: Vec<(u64, u64)> = all()
-            .filter(|&(i, op)| kept[i] && op.made().is_some())
-            .map(|(_, op)| (op.end, op.call))
-            .collect();
+        let mut writes: Vec<(u64, u64)> =
+            all().filter(|&(i, op)| kept[i] && op.written_value().is_some()).map(|(_, op)| (op.end, op.call)).collect();
         writes.sort_unstable();
         // The latest beginning of a write that ended by then.
         let mut latest = 0;
@@ -491,39 +505,40 @@ impl Whole<'_> {
             *call = latest;
         }
         let absences: Vec<(u64, u64)> = all()
-            .filter(|&(i, op)| kept[i] && op.saw() == Some(None))
+            .filter(|&(i, op)| kept[i] && op.observed_value() == Some(None))
             .map(|(_, op)| {
                 let ended = writes.partition_point(|&(end, _)| end < op.call);
                 (ended.checked_sub(1).map_or(0, |last| writes[last].1), op.end)
             })
             .collect();
-        for (i, op) in all().filter(|(_, op)| op.step == Step::Delete) {
+        for (i, op) in all().filter(|(_, op)| op.step == RegisterStep::Delete) {
             let explains = |&(since, end): &(u64, u64)| since <= op.end && op.call < end;
             kept[i] |= absences.iter().any(explains);
         }
     }
 
-    fn part(&self, kept: &[bool]) -> Vec<Op> {
+    fn kept_ops(&self, kept: &[bool]) -> Vec<RegisterOp> {
         let all = self.ops.iter().zip(kept);
         all.filter(|(_, kept)| **kept).map(|(op, _)| *op).collect()
     }
 
     fn is_illegal(&self, kept: &[bool]) -> bool {
-        let part = self.part(kept);
-        match zones(&part) {
-            Zones::Illegal(_) => true,
-            Zones::Linearizable => false,
-            Zones::Beyond => search(&part, self.left()) == Search::Illegal,
+        let part = self.kept_ops(kept);
+        match check_by_zones(&part) {
+            ZoneCheckResult::Illegal(_) => true,
+            ZoneCheckResult::Linearizable => false,
+            ZoneCheckResult::NotApplicable => {
+                search_linearization(&part, self.remaining_budget()) == OrderSearchResult::Illegal
+            }
         }
     }
 
-    /// The remaining budget for one search.
-    fn left(&self) -> Budget {
-        let time = self.budget.time.saturating_sub(self.watch.elapsed());
-        Budget { time: time.min(self.budget.time / 4), ..self.budget }
+    fn remaining_budget(&self) -> SearchBudget {
+        let time = self.budget.time.saturating_sub(self.stopwatch.elapsed());
+        SearchBudget { time: time.min(self.budget.time / 4), ..self.budget }
     }
 
-    fn is_late(&self) -> bool {
-        self.left().time == Duration::ZERO
+    fn is_out_of_time(&self) -> bool {
+        self.remaining_budget().time == Duration::ZERO
     }
 }

@@ -9,88 +9,95 @@
 
 use std::collections::BTreeMap;
 
-use crate::checker::counter::Counter;
-use crate::checker::{CounterExample, Finding, Verdict};
-use crate::history::{Function, History, KeyId, Operation, Outcome, Value};
+use crate::checker::counter::CounterHistory;
+use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
+use crate::history::{ClientOperation, HistoryValue, KeyId, OperationFunction, OperationHistory, OperationOutcome};
 
 /// What is wrong, and the operations that show it.
-type Violation = (String, Vec<usize>);
+type ListViolation = (String, Vec<usize>);
 
 /// The operations on one key that may have taken effect, by history index.
 #[derive(Debug, Default)]
-struct List {
+struct ListHistory {
     /// By item.
     pushes: BTreeMap<u64, usize>,
     /// Reads or pops, in the order in which they began.
     observers: Vec<usize>,
 }
 
-/// Checks all lists that were appended to or read, if there are any.
-pub(crate) fn append(history: &History) -> Option<Finding> {
-    check(history, "append", [Function::Append, Function::Range], List::check_appends)
+pub(crate) fn check_append_lists(history: &OperationHistory) -> Option<CheckerFinding> {
+    check_lists_with(
+        history,
+        "append",
+        [OperationFunction::Append, OperationFunction::Range],
+        ListHistory::check_appends,
+    )
 }
 
-pub(crate) fn queue(history: &History) -> Option<Finding> {
-    check(history, "queue", [Function::Enqueue, Function::Dequeue], List::check_queue)
+pub(crate) fn check_queues(history: &OperationHistory) -> Option<CheckerFinding> {
+    check_lists_with(
+        history,
+        "queue",
+        [OperationFunction::Enqueue, OperationFunction::Dequeue],
+        ListHistory::check_queue,
+    )
 }
 
 /// `judge` returns how many acknowledged items of a list were never checked by a later operation.
-fn check(
-    history: &History,
+fn check_lists_with(
+    history: &OperationHistory,
     checker: &'static str,
-    functions: [Function; 2],
-    judge: fn(&List, &[Operation]) -> Result<usize, Violation>,
-) -> Option<Finding> {
-    let (mut lists, mut unknown) = (BTreeMap::<KeyId, List>::new(), 0);
+    functions: [OperationFunction; 2],
+    judge: fn(&ListHistory, &[ClientOperation]) -> Result<usize, ListViolation>,
+) -> Option<CheckerFinding> {
+    let (mut lists, mut unknown) = (BTreeMap::<KeyId, ListHistory>::new(), 0);
     for (place, operation) in history.operations.iter().enumerate() {
         let is_ours = functions.contains(&operation.function);
         let Some(key) = operation.key.filter(|_| is_ours) else { continue };
         let list = lists.entry(key).or_default();
-        unknown += usize::from(matches!(operation.outcome, Outcome::Open(..)));
+        unknown += usize::from(matches!(operation.outcome, OperationOutcome::Open(..)));
         match (&operation.outcome, &operation.value) {
-            (Outcome::Fail(..), _) => {}
-            (_, Value::One(item)) => drop(list.pushes.insert(*item, place)),
+            (OperationOutcome::Fail(..), _) => {}
+            (_, HistoryValue::One(item)) => drop(list.pushes.insert(*item, place)),
             _ => list.observers.push(place),
         }
     }
     let verdicts = lists.iter().map(|(key, list)| match judge(list, &history.operations) {
-        Ok(0) => Verdict::Valid,
-        Ok(unread) => {
-            Verdict::Unknown(format!("{unread} items of {} were never read", history.key(*key)))
-        }
-        Err((why, places)) => Verdict::Invalid(CounterExample::of(history, why, places)),
+        Ok(0) => CheckerVerdict::Valid,
+        Ok(unread) => CheckerVerdict::Unknown(format!("{unread} items of {} were never read", history.key_name(*key))),
+        Err((why, places)) => CheckerVerdict::Invalid(CounterExample::new(history, why, places)),
     });
-    let verdict = verdicts.reduce(Verdict::and)?;
+    let verdict = verdicts.reduce(CheckerVerdict::most_severe)?;
     let (keys, items) = (lists.len(), lists.values().map(|it| it.pushes.len()).sum::<usize>());
-    let grounds = format!("{items} items in {keys} lists, {unknown} operations of unknown outcome");
-    Some(Finding { checker, verdict, grounds })
+    let evidence = format!("{items} items in {keys} lists, {unknown} operations of unknown outcome");
+    Some(CheckerFinding { checker, verdict, evidence })
 }
 
-fn result(operation: &Operation) -> Option<&Value> {
-    operation.answer().map(|answer| &answer.value)
+fn result_value(operation: &ClientOperation) -> Option<&HistoryValue> {
+    operation.ok_payload().map(|response| &response.value)
 }
 
-impl List {
+impl ListHistory {
     /// Returns the push of an item that the operation at `seen_by` returned.
-    fn origin(&self, all: &[Operation], item: u64, seen_by: usize) -> Result<usize, Violation> {
+    fn find_push(&self, all: &[ClientOperation], item: u64, seen_by: usize) -> Result<usize, ListViolation> {
         let push = self.pushes.get(&item).copied();
         let push = push.filter(|push| all[*push].call.index < all[seen_by].end_index());
         push.ok_or_else(|| (format!("item {item} was refused, or not pushed yet"), vec![seen_by]))
     }
 
-    fn check_appends(&self, all: &[Operation]) -> Result<usize, Violation> {
+    fn check_appends(&self, all: &[ClientOperation]) -> Result<usize, ListViolation> {
         // For each push its position, from 1, and the operation that says so.
         let mut positions = BTreeMap::new();
         for &push in self.pushes.values() {
-            if let Some(Value::One(position)) = result(&all[push]) {
+            if let Some(HistoryValue::One(position)) = result_value(&all[push]) {
                 positions.insert(push, (*position, push));
             }
         }
-        let (mut length, mut longest) = (Counter::default(), 0);
+        let (mut length, mut longest) = (CounterHistory::default(), 0);
         for &read in &self.observers {
-            let Some(Value::Many(items)) = result(&all[read]) else { continue };
+            let Some(HistoryValue::Many(items)) = result_value(&all[read]) else { continue };
             for (position, &item) in (1..).zip(items) {
-                let push = self.origin(all, item, read)?;
+                let push = self.find_push(all, item, read)?;
                 let (known, witness) = *positions.entry(push).or_insert((position, read));
                 if known != position {
                     let why = format!("item {item} is at positions {known} and {position}");
@@ -112,13 +119,13 @@ impl List {
         Ok(positions.values().filter(|(position, _)| longest < *position).count())
     }
 
-    fn check_queue(&self, all: &[Operation]) -> Result<usize, Violation> {
+    fn check_queue(&self, all: &[ClientOperation]) -> Result<usize, ListViolation> {
         // A proof is a time and a pop: items acknowledged before that time were gone when the pop ended.
         let (mut delivered, mut proofs, mut unknown) = (BTreeMap::new(), Vec::new(), Vec::new());
         for &pop in &self.observers {
-            match result(&all[pop]) {
-                Some(&Value::One(item)) => {
-                    proofs.push((all[self.origin(all, item, pop)?].call.index, pop));
+            match result_value(&all[pop]) {
+                Some(&HistoryValue::One(item)) => {
+                    proofs.push((all[self.find_push(all, item, pop)?].call.index, pop));
                     if let Some(other) = delivered.insert(item, pop) {
                         return Err((format!("item {item} was delivered twice"), vec![other, pop]));
                     }
@@ -128,7 +135,7 @@ impl List {
             }
         }
         let mut pushes: Vec<_> = self.pushes.iter().map(|(item, push)| (*item, *push)).collect();
-        pushes.retain(|(_, push)| all[*push].answer().is_some());
+        pushes.retain(|(_, push)| all[*push].ok_payload().is_some());
         // In this order the items' deadlines ascend, so each may take the earliest unknown pop that is left.
         pushes.sort_unstable_by_key(|(_, push)| all[*push].end_index());
         proofs.sort_unstable_by_key(|(_, pop)| all[*pop].end_index());

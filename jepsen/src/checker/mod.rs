@@ -1,4 +1,4 @@
-//! Checkers: functions from a history to a [`Verdict`] and its justification.
+//! Checkers: functions from a history to a [`CheckerVerdict`] and its justification.
 //!
 //! ```text
 //!   linearizable   per key: witness -> zones -> search            every read but a stale one
@@ -36,7 +36,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::history::{Function, History, Operation, Value as Seen};
+use crate::history::{ClientOperation, HistoryValue as Seen, OperationFunction, OperationHistory};
 
 mod bank;
 mod counter;
@@ -53,22 +53,19 @@ mod ttl;
 #[cfg(test)]
 mod tests;
 
-use bank::bank;
-use counter::counter;
-use coverage::{Minima, coverage};
-use linearizable::{linearizable, registers};
-use set::set;
-use shards::{certificate, liveness, monotonic, replicas};
-use solvers::Budget;
-use stale::stale;
-use ttl::ttl;
+use bank::check_banks;
+use counter::check_counters;
+use coverage::{CoverageMinimums, check_coverage};
+use linearizable::{build_registers, check_linearizability};
+use set::check_set;
+use shards::{check_liveness, check_monotonic_time, check_replica_agreement, check_revision_claims};
+use solvers::SearchBudget;
+use stale::check_stale_reads;
+use ttl::check_ttl;
 
-/// What a checker found.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// Proven right.
+pub enum CheckerVerdict {
     Valid,
-    /// Proven wrong.
     Invalid(CounterExample),
     /// Undecided, with the reason.
     Unknown(String),
@@ -77,10 +74,9 @@ pub enum Verdict {
 /// What no correct system can produce.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CounterExample {
-    /// What is wrong, in a sentence.
     pub(crate) why: String,
     pub(crate) key: Option<String>,
-    /// The operations that show it, as places in [`History::operations`], in their order.
+    /// The operations that show it, as ascending indexes into [`OperationHistory::operations`].
     pub(crate) operations: Vec<usize>,
     /// None of them can be left out.
     pub(crate) minimal: bool,
@@ -88,27 +84,24 @@ pub struct CounterExample {
 
 /// A verdict, and what it rests on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
-    /// Which checker found it.
+pub struct CheckerFinding {
     pub checker: &'static str,
-    /// What it found.
-    pub verdict: Verdict,
+    pub verdict: CheckerVerdict,
     /// Supporting counts, for people.
-    pub grounds: String,
+    pub evidence: String,
 }
 
-impl Verdict {
+impl CheckerVerdict {
     /// Returns the more severe verdict: invalid, then unknown, then valid.
     #[must_use]
-    pub(crate) fn and(self, other: Self) -> Self {
+    pub(crate) fn most_severe(self, other: Self) -> Self {
         match (&self, &other) {
             (Self::Invalid(_), _) | (Self::Unknown(_), Self::Valid | Self::Unknown(_)) => self,
             (Self::Valid, _) | (Self::Unknown(_), Self::Invalid(_)) => other,
         }
     }
 
-    /// `valid`, `invalid` or `unknown`.
-    pub fn word(&self) -> &'static str {
+    pub fn as_str(&self) -> &'static str {
         match self {
             Self::Valid => "valid",
             Self::Invalid(_) => "invalid",
@@ -119,13 +112,13 @@ impl Verdict {
 
 impl CounterExample {
     /// A violation that these few operations show by themselves.
-    pub(crate) fn of(history: &History, why: String, mut operations: Vec<usize>) -> Self {
+    pub(crate) fn new(history: &OperationHistory, why: String, mut operations: Vec<usize>) -> Self {
         operations.sort_unstable();
         operations.dedup();
         let first = operations.first().and_then(|&place| history.operations[place].key);
         let same = |&place: &usize| history.operations[place].key == first;
         let key = first.filter(|_| operations.iter().all(same));
-        let key = key.map(|key| history.key(key).to_owned());
+        let key = key.map(|key| history.key_name(key).to_owned());
         Self { why, key, operations, minimal: true }
     }
 }
@@ -133,7 +126,7 @@ impl CounterExample {
 /// Checker settings, stored beside the history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Settings {
+pub struct CheckerSettings {
     /// How long the search for an order may take, over all keys.
     pub(crate) search_ms: u64,
     /// How much memory it may take.
@@ -146,10 +139,10 @@ pub struct Settings {
     pub(crate) versions: bool,
     /// Whether the cluster evicts, so any key may vanish at any time.
     pub(crate) evicts: bool,
-    pub(crate) minima: Minima,
+    pub(crate) minima: CoverageMinimums,
 }
 
-impl Default for Settings {
+impl Default for CheckerSettings {
     fn default() -> Self {
         Self {
             search_ms: 30_000,
@@ -158,90 +151,83 @@ impl Default for Settings {
             patience_ms: 30_000,
             versions: true,
             evicts: false,
-            minima: Minima::default(),
+            minima: CoverageMinimums::default(),
         }
     }
 }
 
-/// What all checkers found.
 #[derive(Clone, Debug)]
-pub struct Results {
+pub struct CheckerResults {
     /// The most severe verdict.
-    pub verdict: Verdict,
-    /// Each of them.
-    pub findings: Vec<Finding>,
+    pub verdict: CheckerVerdict,
+    pub findings: Vec<CheckerFinding>,
 }
 
-/// Runs every checker that applies to a history.
-pub fn check(history: &History, settings: &Settings) -> Results {
+pub fn check_history(history: &OperationHistory, settings: &CheckerSettings) -> CheckerResults {
     let time = Duration::from_millis(settings.search_ms);
-    let budget = Budget { time, memory_bytes: settings.search_bytes };
-    let registers = registers(history, settings.evicts);
+    let budget = SearchBudget { time, memory_bytes: settings.search_bytes };
+    let registers = build_registers(history, settings.evicts);
     let mut findings = Vec::new();
     let mut false_claims = Vec::new();
     // Counters and banks are checked by themselves.
-    let is_registers = |it: &Operation| {
-        use Function::{Add, Cas, Delete, Read, Write};
+    let is_registers = |it: &ClientOperation| {
+        use OperationFunction::{Add, Cas, Delete, Read, Write};
         it.key.is_some() && matches!(it.function, Read | Write | Cas | Delete | Add)
     };
     if history.operations.iter().any(is_registers) {
-        let (finding, more) = linearizable(history, &registers, false, budget);
+        let (finding, more) = check_linearizability(history, &registers, false, budget);
         findings.push(finding);
         false_claims.extend(more);
     }
-    if registers.iter().any(|register| register.leased) {
-        let (finding, more) = linearizable(history, &registers, true, budget);
+    if registers.iter().any(|register| register.has_lease_reads) {
+        let (finding, more) = check_linearizability(history, &registers, true, budget);
         findings.push(finding);
         false_claims.extend(more);
     }
     if settings.versions && history.operations.iter().any(|it| it.key.is_some()) {
-        findings.push(certificate(history, false_claims));
+        findings.push(check_revision_claims(history, false_claims));
     }
-    findings.extend(stale(
-        history,
-        Duration::from_millis(settings.clock_allowance_ms),
-        settings.evicts,
-    ));
-    findings.extend(monotonic(history));
-    findings.extend(ttl(history));
-    findings.extend(counter(history));
-    findings.extend(set(history));
-    findings.extend(bank(history));
-    findings.extend(lists::append(history));
-    findings.extend(lists::queue(history));
-    findings.extend(replicas(history));
-    findings.extend(liveness(history, Duration::from_millis(settings.patience_ms)));
-    findings.push(coverage(history, &settings.minima));
+    findings.extend(check_stale_reads(history, Duration::from_millis(settings.clock_allowance_ms), settings.evicts));
+    findings.extend(check_monotonic_time(history));
+    findings.extend(check_ttl(history));
+    findings.extend(check_counters(history));
+    findings.extend(check_set(history));
+    findings.extend(check_banks(history));
+    findings.extend(lists::check_append_lists(history));
+    findings.extend(lists::check_queues(history));
+    findings.extend(check_replica_agreement(history));
+    findings.extend(check_liveness(history, Duration::from_millis(settings.patience_ms)));
+    findings.push(check_coverage(history, &settings.minima));
     let verdicts = findings.iter().map(|finding| finding.verdict.clone());
-    let verdict = verdicts.fold(Verdict::Valid, Verdict::and);
-    Results { verdict, findings }
+    let verdict = verdicts.fold(CheckerVerdict::Valid, CheckerVerdict::most_severe);
+    CheckerResults { verdict, findings }
 }
 
-impl Results {
+impl CheckerResults {
     /// Returns what `results.json` holds.
-    pub(crate) fn to_json(&self, history: &History, settings: &Settings) -> Value {
+    pub(crate) fn to_json(&self, history: &OperationHistory, settings: &CheckerSettings) -> Value {
         let findings = self.findings.iter().map(|finding| finding_json(history, finding));
         json!({
-            "verdict": self.verdict.word(),
+            "verdict": self.verdict.as_str(),
             "checkers": findings.collect::<Vec<_>>(),
-            "events": history.events,
+            "events": history.event_count,
             "operations": history.operations.len(),
-            "cut_bytes": history.cut_bytes,
+            "cut_bytes": history.truncated_bytes,
             "settings": settings,
         })
     }
 }
 
-fn finding_json(history: &History, finding: &Finding) -> Value {
+fn finding_json(history: &OperationHistory, finding: &CheckerFinding) -> Value {
     let mut json = json!({
         "checker": finding.checker,
-        "verdict": finding.verdict.word(),
-        "grounds": finding.grounds,
+        "verdict": finding.verdict.as_str(),
+        "grounds": finding.evidence,
     });
     match &finding.verdict {
-        Verdict::Valid => {}
-        Verdict::Unknown(why) => json["why"] = json!(why),
-        Verdict::Invalid(found) => {
+        CheckerVerdict::Valid => {}
+        CheckerVerdict::Unknown(why) => json["why"] = json!(why),
+        CheckerVerdict::Invalid(found) => {
             let operations = found.operations.iter().map(|&place| &history.operations[place]);
             let operations = operations.map(|operation| operation_json(history, operation));
             json["why"] = json!(found.why);
@@ -253,12 +239,12 @@ fn finding_json(history: &History, finding: &Finding) -> Value {
     json
 }
 
-/// An operation as one object: its invocation's place and time, and what became of it.
-fn operation_json(history: &History, operation: &Operation) -> Value {
+/// An operation as one object: its invocation's index and time, and its outcome.
+fn operation_json(history: &OperationHistory, operation: &ClientOperation) -> Value {
     let mut json = json!({
         "process": operation.process,
         "f": operation.function,
-        "key": operation.key.map(|key| history.key(key)),
+        "key": operation.key.map(|key| history.key_name(key)),
         "call": operation.call.index,
         "call_ns": operation.call.time_ns,
     });
@@ -270,23 +256,23 @@ fn operation_json(history: &History, operation: &Operation) -> Value {
     set("value", json!(operation.value));
     set("mode", json!(operation.mode));
     set("ttl_ms", json!(operation.ttl_ms));
-    set("end", json!(operation.end().map(|end| end.index)));
-    set("end_ns", json!(operation.end().map(|end| end.time_ns)));
+    set("end", json!(operation.end_time().map(|end| end.index)));
+    set("end_ns", json!(operation.end_time().map(|end| end.time_ns)));
     set("error", json!(operation.error()));
-    set("type", json!(operation.outcome.word()));
-    if let Some(answer) = operation.answer() {
-        let whole = matches!(answer.value, Seen::Many(_));
-        if operation.function.reads() && !whole {
-            json["value"] = json!(answer.value);
+    set("type", json!(operation.outcome.completion_type()));
+    if let Some(response) = operation.ok_payload() {
+        let whole = matches!(response.value, Seen::Many(_));
+        if operation.function.is_read() && !whole {
+            json["value"] = json!(response.value);
         }
         let facts = [
-            ("node", json!(answer.node)),
-            ("shard", json!(answer.shard)),
-            ("revision", json!(answer.revision)),
-            ("applied", json!(answer.applied)),
-            ("term", json!(answer.term)),
-            ("log_time_ms", json!(answer.log_time_ms)),
-            ("staleness_ms", json!(answer.staleness_ms)),
+            ("node", json!(response.node)),
+            ("shard", json!(response.shard)),
+            ("revision", json!(response.revision)),
+            ("applied", json!(response.applied)),
+            ("term", json!(response.term)),
+            ("log_time_ms", json!(response.log_time_ms)),
+            ("staleness_ms", json!(response.staleness_ms)),
         ];
         for (name, value) in facts.into_iter().filter(|(_, value)| !value.is_null()) {
             json[name] = value;

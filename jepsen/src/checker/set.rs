@@ -19,135 +19,128 @@
 
 use std::collections::BTreeMap;
 
-use crate::checker::linearizable::promised;
-use crate::checker::{CounterExample, Finding, Verdict};
-use crate::history::{Function, History, Mode, Operation, Outcome, Value};
+use crate::checker::linearizable::effective_read_mode;
+use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
+use crate::history::{ClientOperation, HistoryValue, OperationFunction, OperationHistory, OperationOutcome, ReadMode};
 
 #[derive(Clone, Copy, Debug)]
-struct Element<'h> {
-    place: usize,
+struct SetElementHistory<'h> {
+    op_index: usize,
     key: &'h str,
     /// The invocation index of its add.
     call: u64,
     refused: bool,
     /// The index from which every read must contain it, and the operation that completed there.
-    known: Option<(u64, usize)>,
-    /// The last reading that held it began here.
-    last_held: Option<u64>,
-    /// A reading that had to hold it and did not.
+    required_from: Option<(u64, usize)>,
+    /// The invocation index of the last read that contained it.
+    last_seen: Option<u64>,
+    /// A read that had to contain it and did not.
     missed: Option<(u64, usize)>,
     read: bool,
 }
 
-/// A reading that was answered.
 #[derive(Clone, Copy, Debug)]
-struct Reading<'h> {
-    place: usize,
+struct SetRead<'h> {
+    op_index: usize,
     call: u64,
     end: u64,
     seen: &'h [u64],
     /// It must contain whatever was known at this index.
     since: u64,
-    page: Option<Page>,
+    page: Option<SetPageBounds>,
 }
 
-/// Which part of the set a page is of.
 #[derive(Clone, Copy, Debug)]
-struct Page {
+struct SetPageBounds {
     /// The element that it begins after.
     after: Option<u64>,
     /// Whether there is another after it.
     more: bool,
 }
 
-type Elements<'h> = BTreeMap<u64, Element<'h>>;
+type SetElementsByValue<'h> = BTreeMap<u64, SetElementHistory<'h>>;
 
-pub(crate) fn set(history: &History) -> Option<Finding> {
-    let mut elements = elements(history);
-    let readings = readings(history);
+pub(crate) fn check_set(history: &OperationHistory) -> Option<CheckerFinding> {
+    let mut elements = collect_elements(history);
+    let readings = collect_reads(history);
     if elements.is_empty() && readings.is_empty() {
         return None;
     }
-    let mut verdict = Verdict::Valid;
+    let mut verdict = CheckerVerdict::Valid;
     // What readings saw is known from their ends.
-    for &Reading { place, call, end, seen, .. } in &readings {
+    for &SetRead { op_index, call, end, seen, .. } in &readings {
         for value in seen {
             match elements.get_mut(value) {
                 Some(element) if element.call < end && !element.refused => {
-                    element.known = Some(element.known.unwrap_or((end, place)).min((end, place)));
-                    element.last_held = element.last_held.max(Some(call));
+                    element.required_from = Some(element.required_from.unwrap_or((end, op_index)).min((end, op_index)));
+                    element.last_seen = element.last_seen.max(Some(call));
                 }
                 other => {
-                    let found = unexpected(history, place, *value, other.map(|one| *one));
-                    verdict = verdict.and(Verdict::Invalid(found));
+                    let found = unexpected_element_violation(history, op_index, *value, other.map(|one| *one));
+                    verdict = verdict.most_severe(CheckerVerdict::Invalid(found));
                 }
             }
         }
     }
-    let mut by_key: Vec<(&str, u64)> =
-        elements.iter().map(|(value, it)| (it.key, *value)).collect();
+    let mut by_key: Vec<(&str, u64)> = elements.iter().map(|(value, it)| (it.key, *value)).collect();
     by_key.sort_unstable();
     for reading in &readings {
-        if let Some(why) = misplaced(&elements, reading) {
-            let found = CounterExample::of(history, why, vec![reading.place]);
-            verdict = verdict.and(Verdict::Invalid(found));
+        if let Some(why) = find_duplicate_or_disorder(&elements, reading) {
+            let found = CounterExample::new(history, why, vec![reading.op_index]);
+            verdict = verdict.most_severe(CheckerVerdict::Invalid(found));
         }
         let mut sorted = reading.seen.to_vec();
         sorted.sort_unstable();
-        for (_, value) in reading.part(&elements, &by_key) {
+        for (_, value) in reading.covered_elements(&elements, &by_key) {
             let Some(element) = elements.get_mut(value) else { continue };
-            if element.known.is_some_and(|(known, _)| known < reading.since) {
+            if element.required_from.is_some_and(|(known, _)| known < reading.since) {
                 element.read = true;
                 if sorted.binary_search(value).is_err() {
-                    element.missed.get_or_insert((reading.call, reading.place));
+                    element.missed.get_or_insert((reading.call, reading.op_index));
                 }
             }
         }
     }
-    let (verdict, wrong) = missed(history, &elements, verdict);
+    let (verdict, wrong) = add_missing_elements(history, &elements, verdict);
     let pages = readings.iter().filter(|reading| reading.page.is_some()).count();
-    let grounds = format!(
-        "{} elements, {} readings, {pages} pages of lists{wrong}",
-        elements.len(),
-        readings.len() - pages
-    );
-    Some(Finding { checker: "set", verdict, grounds })
+    let evidence =
+        format!("{} elements, {} readings, {pages} pages of lists{wrong}", elements.len(), readings.len() - pages);
+    Some(CheckerFinding { checker: "set", verdict, evidence })
 }
 
-fn elements(history: &History) -> Elements<'_> {
+fn collect_elements(history: &OperationHistory) -> SetElementsByValue<'_> {
     let mut elements = BTreeMap::new();
-    for (place, operation) in history.operations.iter().enumerate() {
-        let (Function::Add, Value::One(value)) = (operation.function, &operation.value) else {
+    for (op_index, operation) in history.operations.iter().enumerate() {
+        let (OperationFunction::Add, HistoryValue::One(value)) = (operation.function, &operation.value) else {
             continue;
         };
-        let (known, refused) = match &operation.outcome {
-            Outcome::Ok(end, _) => (Some((end.index, place)), false),
-            Outcome::Fail(..) => (None, true),
-            Outcome::Open(..) => (None, false),
+        let (required_from, refused) = match &operation.outcome {
+            OperationOutcome::Ok(end, _) => (Some((end.index, op_index)), false),
+            OperationOutcome::Fail(..) => (None, true),
+            OperationOutcome::Open(..) => (None, false),
         };
-        let (call, key) = (operation.call.index, operation.key.map_or("", |key| history.key(key)));
-        let (last_held, missed, read) = (None, None, false);
-        let element = Element { place, key, call, refused, known, last_held, missed, read };
+        let (call, key) = (operation.call.index, operation.key.map_or("", |key| history.key_name(key)));
+        let (last_seen, missed, read) = (None, None, false);
+        let element = SetElementHistory { op_index, key, call, refused, required_from, last_seen, missed, read };
         elements.insert(*value, element);
     }
     elements
 }
 
-/// Returns all readings that were answered, in the order of their calls.
-fn readings(history: &History) -> Vec<Reading<'_>> {
+fn collect_reads(history: &OperationHistory) -> Vec<SetRead<'_>> {
     let mut readings = Vec::new();
     // Per client: the element after which its last page was empty, and since when.
     let mut empty: BTreeMap<u64, (Option<u64>, u64)> = BTreeMap::new();
-    for (place, operation) in history.operations.iter().enumerate() {
-        let Some((end, seen)) = reading(operation) else { continue };
+    for (op_index, operation) in history.operations.iter().enumerate() {
+        let Some((end, seen)) = fresh_read_result(operation) else { continue };
         let call = operation.call.index;
-        let mut one = Reading { place, call, end, seen, since: call, page: None };
-        if operation.function == Function::List {
+        let mut one = SetRead { op_index, call, end, seen, since: call, page: None };
+        if operation.function == OperationFunction::List {
             let after = match operation.value {
-                Value::One(after) => Some(after),
-                Value::Null | Value::Pair(..) | Value::Many(_) => None,
+                HistoryValue::One(after) => Some(after),
+                HistoryValue::Null | HistoryValue::Pair(..) | HistoryValue::Many(_) => None,
             };
-            let page = operation.answer().and_then(|answer| answer.page.as_ref());
+            let page = operation.ok_payload().and_then(|response| response.page.as_ref());
             let more = page.is_some_and(|page| page.more);
             match empty.get(&operation.process) {
                 Some((there, since)) if *there == after => one.since = *since,
@@ -158,31 +151,30 @@ fn readings(history: &History) -> Vec<Reading<'_>> {
             } else {
                 empty.remove(&operation.process);
             }
-            one.page = Some(Page { after, more });
+            one.page = Some(SetPageBounds { after, more });
         }
         readings.push(one);
     }
     readings
 }
 
-fn reading(operation: &Operation) -> Option<(u64, &[u64])> {
-    let is_fresh = promised(operation) != Some(Mode::Stale);
+fn fresh_read_result(operation: &ClientOperation) -> Option<(u64, &[u64])> {
+    let is_fresh = effective_read_mode(operation) != Some(ReadMode::Stale);
     match (&operation.outcome, operation.function) {
-        (Outcome::Ok(end, answer), Function::ReadAll | Function::List) if is_fresh => {
-            match &answer.value {
-                Value::Many(seen) => Some((end.index, seen)),
-                Value::Null | Value::One(_) | Value::Pair(..) => None,
+        (OperationOutcome::Ok(end, response), OperationFunction::ReadAll | OperationFunction::List) if is_fresh => {
+            match &response.value {
+                HistoryValue::Many(seen) => Some((end.index, seen)),
+                HistoryValue::Null | HistoryValue::One(_) | HistoryValue::Pair(..) => None,
             }
         }
         _ => None,
     }
 }
 
-impl Reading<'_> {
-    /// Returns the elements that it is of, by their keys.
-    fn part<'k, 'h>(
+impl SetRead<'_> {
+    fn covered_elements<'k, 'h>(
         &self,
-        elements: &Elements<'_>,
+        elements: &SetElementsByValue<'_>,
         by_key: &'k [(&'h str, u64)],
     ) -> &'k [(&'h str, u64)] {
         let Some(page) = self.page else { return by_key };
@@ -202,8 +194,7 @@ impl Reading<'_> {
     }
 }
 
-/// Says what a reading has twice, or a list in the wrong order.
-fn misplaced(elements: &Elements<'_>, reading: &Reading<'_>) -> Option<String> {
+fn find_duplicate_or_disorder(elements: &SetElementsByValue<'_>, reading: &SetRead<'_>) -> Option<String> {
     let key = |value: u64| elements.get(&value).map_or("", |element| element.key);
     let mut values: Vec<u64> = reading.page.and_then(|page| page.after).into_iter().collect();
     values.extend(reading.seen);
@@ -222,41 +213,44 @@ fn misplaced(elements: &Elements<'_>, reading: &Reading<'_>) -> Option<String> {
     })
 }
 
-fn unexpected(
-    history: &History,
+fn unexpected_element_violation(
+    history: &OperationHistory,
     place: usize,
     value: u64,
-    element: Option<Element<'_>>,
+    element: Option<SetElementHistory<'_>>,
 ) -> CounterExample {
     let (why, places) = match element {
         None => (format!("nobody added {value}"), vec![place]),
         Some(one) if one.refused => {
-            (format!("{value} is there, although its addition was refused"), vec![one.place, place])
+            (format!("{value} is there, although its addition was refused"), vec![one.op_index, place])
         }
-        Some(one) => (format!("{value} is there before it was added"), vec![one.place, place]),
+        Some(one) => (format!("{value} is there before it was added"), vec![one.op_index, place]),
     };
-    CounterExample::of(history, why, places)
+    CounterExample::new(history, why, places)
 }
 
-/// Adds what readings missed, and says how much that is.
-fn missed(history: &History, elements: &Elements<'_>, mut verdict: Verdict) -> (Verdict, String) {
+/// Adds the elements that reads missed to the verdict, and summarizes them.
+fn add_missing_elements(
+    history: &OperationHistory,
+    elements: &SetElementsByValue<'_>,
+    mut verdict: CheckerVerdict,
+) -> (CheckerVerdict, String) {
     let (mut lost, mut stale, mut never_read) = (0_usize, 0_usize, 0_usize);
     for (value, element) in elements {
-        never_read +=
-            usize::from(element.known.is_some() && !element.read && element.last_held.is_none());
-        let (Some((call, place)), Some((_, by))) = (element.missed, element.known) else {
+        never_read += usize::from(element.required_from.is_some() && !element.read && element.last_seen.is_none());
+        let (Some((call, place)), Some((_, by))) = (element.missed, element.required_from) else {
             continue;
         };
-        let is_lost = element.last_held < Some(call);
+        let is_lost = element.last_seen < Some(call);
         *(if is_lost { &mut lost } else { &mut stale }) += 1;
         let what = if is_lost { "is lost" } else { "is missing, and there again later" };
         let why = format!("the element {value} {what}");
-        let found = CounterExample::of(history, why, vec![element.place, by, place]);
-        verdict = verdict.and(Verdict::Invalid(found));
+        let found = CounterExample::new(history, why, vec![element.op_index, by, place]);
+        verdict = verdict.most_severe(CheckerVerdict::Invalid(found));
     }
     if never_read != 0 {
         let why = format!("{never_read} elements were known to nobody who read the set afterwards");
-        verdict = verdict.and(Verdict::Unknown(why));
+        verdict = verdict.most_severe(CheckerVerdict::Unknown(why));
     }
     (verdict, format!("; {lost} lost, {stale} stale, {never_read} never read"))
 }

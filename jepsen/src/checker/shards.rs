@@ -1,102 +1,103 @@
-//! Per-shard checkers: revisions and counts ([`certificate`]), time ([`monotonic`]), replica
-//! convergence ([`replicas`]), and recovery after healing ([`liveness`]).
+//! Per-shard checkers: revisions and counts ([`check_revision_claims`]), time ([`check_monotonic_time`]), replica
+//! convergence ([`check_replica_agreement`]), and recovery after healing ([`check_liveness`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::checker::linearizable::promised;
-use crate::checker::{CounterExample, Finding, Verdict};
-use crate::history::{Answer, Function, History, Mode, Operation, Outcome, Term, Value};
+use crate::checker::linearizable::effective_read_mode;
+use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
+use crate::history::{
+    ClientOperation, EventPayload, HistoryValue, ObservedTerm, OperationFunction, OperationHistory, OperationOutcome,
+    ReadMode,
+};
 
 /// The certificate checker: revisions and counts mean what the docs say.
 ///
 /// Clients rely on them: a revision is a fencing token, and counts order a shard's responses. For
 /// acknowledged responses:
 ///
-/// 1. the order that they claim is legal (per key, by [`super::solvers::witness`]); a key that is
+/// 1. the order that they claim is legal (per key, by [`super::solvers::verify_claimed_order`]); a key that is
 ///    linearizable only in another order violates this, though not linearizability;
 /// 2. no two mutations of a shard have one revision, deletions among them;
 /// 3. a revision is at most its response's count, and equal to it for a mutation;
 /// 4. a failed compare-and-swap reports a version other than the expected one.
 ///
 /// Checks the claims of all answers. `false_claims` are those of linearizable keys.
-pub(crate) fn certificate(history: &History, false_claims: Vec<CounterExample>) -> Finding {
-    use Function::{Add, Cas, Count, Delete, Increment, Read, Transfer, Write};
+pub(crate) fn check_revision_claims(history: &OperationHistory, false_claims: Vec<CounterExample>) -> CheckerFinding {
+    use OperationFunction::{Add, Cas, Count, Delete, Increment, Read, Transfer, Write};
     let mut mutations: BTreeMap<(u32, u64), usize> = BTreeMap::new();
     let mut found = false_claims;
     let mut claims = 0_usize;
     for (place, operation) in history.operations.iter().enumerate() {
-        let Some((_, answer)) = operation.response() else { continue };
-        let refused = matches!(operation.outcome, Outcome::Fail(..));
-        if refused && operation.function == Cas && answer.revision == counted_on(operation) {
+        let Some((_, response)) = operation.response() else { continue };
+        let refused = matches!(operation.outcome, OperationOutcome::Fail(..));
+        if refused && operation.function == Cas && response.revision == expected_version(operation) {
             let why = "it was refused, although the key had the very version that it counted on";
-            found.push(CounterExample::of(history, why.to_owned(), vec![place]));
+            found.push(CounterExample::new(history, why.to_owned(), vec![place]));
         }
-        let Some((shard, revision)) = answer.shard.zip(answer.revision) else { continue };
+        let Some((shard, revision)) = response.shard.zip(response.revision) else { continue };
         claims += 1;
         // A delete that found nothing is not a mutation and has no revision.
-        let writes =
-            matches!(operation.function, Write | Cas | Add | Delete | Increment | Transfer);
+        let writes = matches!(operation.function, Write | Cas | Add | Delete | Increment | Transfer);
         if !writes && !matches!(operation.function, Read | Count) {
             continue;
         }
         let mutates = writes && !refused;
-        let applied = answer.applied.unwrap_or(revision);
+        let applied = response.applied.unwrap_or(revision);
         if applied < revision || (mutates && applied != revision) {
             let why = format!("its revision is {revision}, its shard's count {applied}");
-            found.push(CounterExample::of(history, why, vec![place]));
+            found.push(CounterExample::new(history, why, vec![place]));
         }
         if !mutates {
             continue;
         }
         if let Some(other) = mutations.insert((shard, revision), place) {
             let why = format!("two mutations of shard {shard} have the revision {revision}");
-            found.push(CounterExample::of(history, why, vec![other, place]));
+            found.push(CounterExample::new(history, why, vec![other, place]));
         }
     }
     let count = found.len();
     let verdict = match found.into_iter().next() {
-        Some(first) => Verdict::Invalid(first),
-        None if claims == 0 => Verdict::Unknown("no answer names a revision".to_owned()),
-        None => Verdict::Valid,
+        Some(first) => CheckerVerdict::Invalid(first),
+        None if claims == 0 => CheckerVerdict::Unknown("no answer names a revision".to_owned()),
+        None => CheckerVerdict::Valid,
     };
     let wrong = if count == 0 { String::new() } else { format!("; wrong: {count}") };
-    Finding { checker: "certificate", verdict, grounds: format!("{claims} revisions{wrong}") }
+    CheckerFinding { checker: "certificate", verdict, evidence: format!("{claims} revisions{wrong}") }
 }
 
 /// The version that a compare-and-swap expected; `None`: no key. If unspecified, a version that
 /// does not exist.
-fn counted_on(operation: &Operation) -> Option<u64> {
+fn expected_version(operation: &ClientOperation) -> Option<u64> {
     match operation.value {
-        Value::Pair(None, _) => None,
-        Value::Pair(Some(_), _) | Value::Null | Value::One(_) | Value::Many(_) => {
-            operation.counts_on.or(Some(u64::MAX))
+        HistoryValue::Pair(None, _) => None,
+        HistoryValue::Pair(Some(_), _) | HistoryValue::Null | HistoryValue::One(_) | HistoryValue::Many(_) => {
+            operation.expected_version.or(Some(u64::MAX))
         }
     }
 }
 
-/// The highest that was answered so far, and by which operation.
+/// The highest values reported so far, and by which operation.
 #[derive(Clone, Copy, Debug, Default)]
-struct Highest {
+struct ShardHighWaterMark {
     applied: Option<(u64, usize)>,
     log_time_ms: Option<(u64, usize)>,
 }
 
-/// What an answer says of a shard.
-struct Claim {
+struct ReportedShardPosition {
     shard: u32,
     applied: Option<u64>,
     log_time_ms: Option<u64>,
 }
 
-/// Returns what an answer says of its shard; a page of a list: of each of its shards.
-fn claims(answer: &Answer) -> impl Iterator<Item = Claim> {
-    let (applied, log_time_ms) = (answer.applied, answer.log_time_ms);
-    let one = answer.shard.filter(|_| applied.is_some() || log_time_ms.is_some());
-    let one = one.map(|shard| Claim { shard, applied, log_time_ms });
-    let listed = answer.page.iter().flat_map(|page| &page.shards);
+/// Returns what a response reports of its shard; for a page of a list, of each of its shards.
+fn reported_positions(response: &EventPayload) -> impl Iterator<Item = ReportedShardPosition> {
+    let (applied, log_time_ms) = (response.applied, response.log_time_ms);
+    let one = response.shard.filter(|_| applied.is_some() || log_time_ms.is_some());
+    let one = one.map(|shard| ReportedShardPosition { shard, applied, log_time_ms });
+    let listed = response.page.iter().flat_map(|page| &page.shards);
     let listed =
-        listed.map(|&(shard, applied)| Claim { shard, applied: Some(applied), log_time_ms: None });
+        listed.map(|&(shard, applied)| ReportedShardPosition { shard, applied: Some(applied), log_time_ms: None });
     one.into_iter().chain(listed)
 }
 
@@ -111,39 +112,37 @@ fn claims(answer: &Answer) -> impl Iterator<Item = Claim> {
 /// It relies on answers naming their shard, and on nothing else.
 ///
 /// Checks all answers that name their shard.
-pub(crate) fn monotonic(history: &History) -> Option<Finding> {
+pub(crate) fn check_monotonic_time(history: &OperationHistory) -> Option<CheckerFinding> {
     // The beginnings and ends of answered operations, in their order; an operation by its place.
     let mut events: Vec<(u64, bool, usize)> = Vec::new();
     for (place, operation) in history.operations.iter().enumerate() {
-        let Some((end, answer)) = operation.response() else { continue };
-        if claims(answer).next().is_some() && promised(operation) != Some(Mode::Stale) {
+        let Some((end, response)) = operation.response() else { continue };
+        if reported_positions(response).next().is_some() && effective_read_mode(operation) != Some(ReadMode::Stale) {
             events.push((operation.call.index, true, place));
             events.push((end.index, false, place));
         }
     }
     events.sort_unstable();
-    let mut highest: BTreeMap<u32, Highest> = BTreeMap::new();
-    let mut floors: BTreeMap<(usize, u32), Highest> = BTreeMap::new();
-    let (mut verdict, mut count) = (Verdict::Valid, 0_usize);
+    let mut highest: BTreeMap<u32, ShardHighWaterMark> = BTreeMap::new();
+    let mut floors: BTreeMap<(usize, u32), ShardHighWaterMark> = BTreeMap::new();
+    let (mut verdict, mut count) = (CheckerVerdict::Valid, 0_usize);
     for (_, is_call, place) in events {
-        let Some((_, answer)) = history.operations[place].response() else { continue };
+        let Some((_, response)) = history.operations[place].response() else { continue };
         count += usize::from(!is_call);
-        for Claim { shard, applied, log_time_ms } in claims(answer) {
+        for ReportedShardPosition { shard, applied, log_time_ms } in reported_positions(response) {
             let highest = highest.entry(shard).or_default();
             if is_call {
                 floors.insert((place, shard), *highest);
                 continue;
             }
             let floor = floors.remove(&(place, shard)).unwrap_or_default();
-            let pairs =
-                [("count", floor.applied, applied), ("clock", floor.log_time_ms, log_time_ms)];
+            let pairs = [("count", floor.applied, applied), ("clock", floor.log_time_ms, log_time_ms)];
             for (what, before, after) in pairs {
                 let Some(((before, earlier), after)) = before.zip(after) else { continue };
                 if after < before {
-                    let why =
-                        format!("the {what} of shard {shard} goes back from {before} to {after}");
-                    let found = CounterExample::of(history, why, vec![earlier, place]);
-                    verdict = verdict.and(Verdict::Invalid(found));
+                    let why = format!("the {what} of shard {shard} goes back from {before} to {after}");
+                    let found = CounterExample::new(history, why, vec![earlier, place]);
+                    verdict = verdict.most_severe(CheckerVerdict::Invalid(found));
                 }
             }
             highest.applied = highest.applied.max(applied.map(|applied| (applied, place)));
@@ -151,12 +150,12 @@ pub(crate) fn monotonic(history: &History) -> Option<Finding> {
         }
     }
     let shards = highest.len();
-    let grounds = format!("{count} answers of {shards} shards");
-    (count != 0).then_some(Finding { checker: "monotonic", verdict, grounds })
+    let evidence = format!("{count} answers of {shards} shards");
+    (count != 0).then_some(CheckerFinding { checker: "monotonic", verdict, evidence })
 }
 
-/// What replicas said of themselves as of one entry: by node, the entry's term and the hash.
-type Same<'a> = BTreeMap<u32, (Term, &'a str)>;
+/// By node: the entry's term and the state hash.
+type ReplicaHashesAtEntry<'a> = BTreeMap<u32, (ObservedTerm, &'a str)>;
 
 /// Do replicas of a shard that applied the same entries have the same state?
 ///
@@ -169,14 +168,14 @@ type Same<'a> = BTreeMap<u32, (Term, &'a str)>;
 /// verdict is unknown.
 ///
 /// Checks all comparisons, if there are some.
-pub(crate) fn replicas(history: &History) -> Option<Finding> {
-    let healings = history.faults.iter().filter(|event| event.function == Function::Heal);
+pub(crate) fn check_replica_agreement(history: &OperationHistory) -> Option<CheckerFinding> {
+    let healings = history.faults.iter().filter(|event| event.function == OperationFunction::Heal);
     let healed = healings.map(|event| event.index).max();
     // By shard and entry.
-    let mut states: BTreeMap<(u32, u64), Same<'_>> = BTreeMap::new();
+    let mut states: BTreeMap<(u32, u64), ReplicaHashesAtEntry<'_>> = BTreeMap::new();
     // Those that ought to be compared, and those that were.
     let (mut meant, mut compared) = (BTreeSet::new(), BTreeSet::new());
-    let (mut verdict, mut count) = (Verdict::Valid, 0_usize);
+    let (mut verdict, mut count) = (CheckerVerdict::Valid, 0_usize);
     for event in &history.comparisons {
         let is_last = healed.is_none_or(|healed| healed < event.index);
         let shard = event.answer.shard.unwrap_or_default();
@@ -202,8 +201,8 @@ pub(crate) fn replicas(history: &History) -> Option<Finding> {
                          {other_hash} of term {other_term}, n{} {hash} of term {term}",
                         replica.node
                     );
-                    let found = CounterExample::of(history, why, Vec::new());
-                    verdict = verdict.and(Verdict::Invalid(found));
+                    let found = CounterExample::new(history, why, Vec::new());
+                    verdict = verdict.most_severe(CheckerVerdict::Invalid(found));
                 }
             }
             same.entry(replica.node).or_insert((term, hash));
@@ -217,13 +216,13 @@ pub(crate) fn replicas(history: &History) -> Option<Finding> {
             left.len(),
             meant.len()
         );
-        verdict = verdict.and(Verdict::Unknown(why));
+        verdict = verdict.most_severe(CheckerVerdict::Unknown(why));
     } else if meant.is_empty() {
-        verdict = verdict.and(Verdict::Unknown("no replica was looked at in the end".to_owned()));
+        verdict = verdict.most_severe(CheckerVerdict::Unknown("no replica was looked at in the end".to_owned()));
     }
-    let grounds = format!("{count} comparisons, of {} replicas in the end", compared.len());
+    let evidence = format!("{count} comparisons, of {} replicas in the end", compared.len());
     let is_any = !history.comparisons.is_empty();
-    is_any.then_some(Finding { checker: "replicas", verdict, grounds })
+    is_any.then_some(CheckerFinding { checker: "replicas", verdict, evidence })
 }
 
 /// Does every shard serve again once everything is healed?
@@ -233,48 +232,47 @@ pub(crate) fn replicas(history: &History) -> Option<Finding> {
 /// the verdict is unknown.
 ///
 /// Checks what came after the last heal, if anything was broken.
-pub(crate) fn liveness(history: &History, patience: Duration) -> Option<Finding> {
+pub(crate) fn check_liveness(history: &OperationHistory, timeout: Duration) -> Option<CheckerFinding> {
     if history.faults.is_empty() {
         return None;
     }
-    let healings = history.faults.iter().filter(|event| event.function == Function::Heal);
+    let healings = history.faults.iter().filter(|event| event.function == OperationFunction::Heal);
     let Some(healed_ns) = healings.map(|event| event.time_ns).max() else {
-        let verdict = Verdict::Unknown("nothing was healed".to_owned());
-        return Some(Finding { checker: "liveness", verdict, grounds: String::new() });
+        let verdict = CheckerVerdict::Unknown("nothing was healed".to_owned());
+        return Some(CheckerFinding { checker: "liveness", verdict, evidence: String::new() });
     };
     // Of each shard: when it answered first after the heal.
     let mut shards: BTreeMap<u32, Option<u64>> = BTreeMap::new();
     for operation in &history.operations {
-        let Outcome::Ok(end, answer) = &operation.outcome else { continue };
+        let OperationOutcome::Ok(end, answer) = &operation.outcome else { continue };
         let Some(shard) = answer.shard else { continue };
         let first = shards.entry(shard).or_default();
-        let needs_majority = promised(operation) != Some(Mode::Stale);
+        let needs_majority = effective_read_mode(operation) != Some(ReadMode::Stale);
         if needs_majority && healed_ns < operation.call.time_ns {
             *first = Some(first.unwrap_or(end.time_ns).min(end.time_ns));
         }
     }
-    let patience_ms = patience.as_millis();
-    let mut verdict = Verdict::Valid;
+    let patience_ms = timeout.as_millis();
+    let mut verdict = CheckerVerdict::Valid;
     let mut slowest_ns = 0;
     for (shard, first) in &shards {
         let until_ns = first.unwrap_or(history.last_ns);
         let took_ns = until_ns.saturating_sub(healed_ns);
         slowest_ns = slowest_ns.max(took_ns);
-        let is_late = patience < Duration::from_nanos(took_ns);
-        verdict = verdict.and(match (is_late, first) {
-            (false, Some(_)) => Verdict::Valid,
-            (false, None) => Verdict::Unknown(format!(
+        let is_late = timeout < Duration::from_nanos(took_ns);
+        verdict = verdict.most_severe(match (is_late, first) {
+            (false, Some(_)) => CheckerVerdict::Valid,
+            (false, None) => CheckerVerdict::Unknown(format!(
                 "shard {shard} answered nothing after the healing, but the history ends before \
                  the {patience_ms} ms that it has"
             )),
             (true, _) => {
-                let why =
-                    format!("shard {shard} did not answer within {patience_ms} ms of healing");
-                Verdict::Invalid(CounterExample::of(history, why, Vec::new()))
+                let why = format!("shard {shard} did not answer within {patience_ms} ms of healing");
+                CheckerVerdict::Invalid(CounterExample::new(history, why, Vec::new()))
             }
         });
     }
     let slowest_ms = slowest_ns / 1_000_000;
-    let grounds = format!("{} shards, the slowest after {slowest_ms} ms", shards.len());
-    Some(Finding { checker: "liveness", verdict, grounds })
+    let evidence = format!("{} shards, the slowest after {slowest_ms} ms", shards.len());
+    Some(CheckerFinding { checker: "liveness", verdict, evidence })
 }

@@ -1,26 +1,26 @@
-//! Three ways to decide a register, from the cheapest to the most general: [`witness`], [`zones`] and [`search`].
+//! Three ways to decide a register, from the cheapest to the most general: [`verify_claimed_order`], [`check_by_zones`] and [`search_linearization`].
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
-use crate::checker::op::{Op, Step};
+use crate::checker::op::{RegisterOp, RegisterStep};
 use crate::history::Stopwatch;
 
 /// Why a claimed order is not a proof. Operations are indexes into the input.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum WitnessError {
+pub(crate) enum ClaimedOrderError {
     /// Some responses carry no versions, as in a foreign history.
-    Silent(usize),
-    /// Two answers name different versions of one value.
-    Versions(usize, usize),
+    NoVersions(usize),
+    /// Two responses name different versions of one value.
+    VersionMismatch(usize, usize),
     /// The first completed before the second began, but is ordered after it.
-    Order(usize, usize),
+    RealTimeOrder(usize, usize),
     /// The first is illegal at its position, after the second.
     Illegal(usize, Option<usize>),
 }
 
 /// Where an operation stands: the count, the shard's clock, mutations before reads, the invocation.
-type Position = (u64, u64, u8, u64);
+type ClaimedPosition = (u64, u64, u8, u64);
 
 /// Proves a register linearizable by the order that the answers themselves claim.
 ///
@@ -46,16 +46,16 @@ type Position = (u64, u64, u8, u64);
 /// The same idea checks etcd's robustness tests, Redpanda's (Gobekli) and Jepsen's versioned register.
 ///
 /// Checks the order that the answers claim. Open writes that nobody saw are to be left out.
-pub(crate) fn witness(ops: &[Op]) -> Result<(), WitnessError> {
-    let mut order = positions(ops)?;
+pub(crate) fn verify_claimed_order(ops: &[RegisterOp]) -> Result<(), ClaimedOrderError> {
+    let mut order = claimed_positions(ops)?;
     order.sort_unstable();
     let mut walk =
-        Walk { ops, state: None, mutated: None, last_call: (0, None), deletions: Vec::new() };
+        ClaimedOrderReplay { ops, state: None, last_mutation: None, last_call: (0, None), deletions: Vec::new() };
     let mut placed = vec![false; ops.len()];
     order.iter().for_each(|&(_, i)| placed[i] = true);
     let mut unplaced = BTreeMap::new();
     for (i, op) in ops.iter().enumerate().filter(|&(i, _)| !placed[i]) {
-        match op.made() {
+        match op.written_value() {
             Some(value) => drop(unplaced.insert(value, i)),
             None => walk.deletions.push(op.call),
         }
@@ -64,21 +64,20 @@ pub(crate) fn witness(ops: &[Op]) -> Result<(), WitnessError> {
     for ((count, ..), i) in order {
         // What must have happened for it to see what it saw, the last first.
         let mut missing = Vec::new();
-        let mut seen = ops[i].saw().flatten();
+        let mut seen = ops[i].observed_value().flatten();
         while let Some(open) = seen.and_then(|seen| unplaced.remove(&seen)) {
             missing.push(open);
-            seen = ops[open].saw().flatten();
+            seen = ops[open].observed_value().flatten();
         }
         for open in missing.into_iter().rev() {
-            walk.step(open, count)?;
+            walk.apply_next(open, count)?;
         }
-        walk.step(i, count)?;
+        walk.apply_next(i, count)?;
     }
     Ok(())
 }
 
-/// Returns where each operation stands.
-fn positions(ops: &[Op]) -> Result<Vec<(Position, usize)>, WitnessError> {
+fn claimed_positions(ops: &[RegisterOp]) -> Result<Vec<(ClaimedPosition, usize)>, ClaimedOrderError> {
     // Of each value that was seen: its version, and who says so.
     let mut versions: BTreeMap<u64, (u64, usize)> = BTreeMap::new();
     let mut order = Vec::with_capacity(ops.len());
@@ -86,56 +85,54 @@ fn positions(ops: &[Op]) -> Result<Vec<(Position, usize)>, WitnessError> {
         if op.is_open() {
             continue;
         }
-        order.push((position(op).ok_or(WitnessError::Silent(i))?, i));
-        let value = if let Step::Read(seen) = op.step { seen } else { op.made() };
+        order.push((claimed_position(op).ok_or(ClaimedOrderError::NoVersions(i))?, i));
+        let value = if let RegisterStep::Read(seen) = op.step { seen } else { op.written_value() };
         let Some(value) = value else { continue };
-        let version = op.revision.ok_or(WitnessError::Silent(i))?;
+        let version = op.revision.ok_or(ClaimedOrderError::NoVersions(i))?;
         let (known, by) = *versions.entry(value).or_insert((version, i));
         if known != version {
-            return Err(WitnessError::Versions(by, i));
+            return Err(ClaimedOrderError::VersionMismatch(by, i));
         }
     }
     for (i, op) in ops.iter().enumerate().filter(|(_, op)| op.is_open()) {
-        if let Some((version, _)) = op.made().and_then(|value| versions.get(&value)) {
+        if let Some((version, _)) = op.written_value().and_then(|value| versions.get(&value)) {
             order.push(((*version, 0, 0, op.call), i));
         }
     }
     Ok(order)
 }
 
-fn position(op: &Op) -> Option<Position> {
+fn claimed_position(op: &RegisterOp) -> Option<ClaimedPosition> {
     let log_time_ms = op.log_time_ms.unwrap_or_default();
     match op.step {
-        Step::Write(_) | Step::Cas(..) => Some((op.revision?, 0, 0, op.call)),
-        Step::Delete => match op.revision {
+        RegisterStep::Write(_) | RegisterStep::Cas(..) => Some((op.revision?, 0, 0, op.call)),
+        RegisterStep::Delete => match op.revision {
             Some(revision) => Some((revision, 0, 1, op.call)),
             // It found nothing, so it mutated nothing.
             None => Some((op.applied?, log_time_ms, 2, op.call)),
         },
-        Step::Read(_) => Some((op.applied?, log_time_ms, 2, op.call)),
-        Step::Refused(_) => None,
+        RegisterStep::Read(_) => Some((op.applied?, log_time_ms, 2, op.call)),
+        RegisterStep::Refused(_) => None,
     }
 }
 
-/// A walk along the claimed order.
-struct Walk<'a> {
-    ops: &'a [Op],
+struct ClaimedOrderReplay<'a> {
+    ops: &'a [RegisterOp],
     /// The value and its version.
     state: Option<(u64, u64)>,
-    /// What last changed it.
-    mutated: Option<usize>,
-    /// The latest beginning so far, and whose.
+    last_mutation: Option<usize>,
+    /// The latest invocation so far, and its operation.
     last_call: (u64, Option<usize>),
     /// Invocation indexes of the unused open deletes, earliest last.
     deletions: Vec<u64>,
 }
 
-impl Walk<'_> {
+impl ClaimedOrderReplay<'_> {
     /// Takes the next operation, which stands right after `count` mutations of its shard.
-    fn step(&mut self, i: usize, count: u64) -> Result<(), WitnessError> {
+    fn apply_next(&mut self, i: usize, count: u64) -> Result<(), ClaimedOrderError> {
         let op = &self.ops[i];
-        if op.saw() == Some(None) && self.state.is_some() {
-            let illegal = WitnessError::Illegal(i, self.mutated);
+        if op.observed_value() == Some(None) && self.state.is_some() {
+            let illegal = ClaimedOrderError::Illegal(i, self.last_mutation);
             let call = self.deletions.pop().ok_or(illegal.clone())?;
             // It began too late to explain this.
             if op.end < call {
@@ -146,41 +143,40 @@ impl Walk<'_> {
         }
         if op.end < self.last_call.0 {
             return Err(match self.last_call.1 {
-                Some(later) => WitnessError::Order(i, later),
-                None => WitnessError::Illegal(i, self.mutated),
+                Some(later) => ClaimedOrderError::RealTimeOrder(i, later),
+                None => ClaimedOrderError::Illegal(i, self.last_mutation),
             });
         }
         self.last_call = self.last_call.max((op.call, Some(i)));
         let value = self.state.map(|(value, _)| value);
         let Some(next) = op.step.apply(value) else {
-            return Err(WitnessError::Illegal(i, self.mutated));
+            return Err(ClaimedOrderError::Illegal(i, self.last_mutation));
         };
-        if let (Step::Read(Some(_)), Some((_, version))) = (op.step, self.state)
+        if let (RegisterStep::Read(Some(_)), Some((_, version))) = (op.step, self.state)
             && op.revision != Some(version)
         {
-            return Err(WitnessError::Illegal(i, self.mutated));
+            return Err(ClaimedOrderError::Illegal(i, self.last_mutation));
         }
-        if !matches!(op.step, Step::Read(_)) {
+        if !matches!(op.step, RegisterStep::Read(_)) {
             self.state = next.map(|value| (value, count));
-            self.mutated = Some(i);
+            self.last_mutation = Some(i);
         }
         Ok(())
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Zones {
-    /// There is a legal order.
+pub(crate) enum ZoneCheckResult {
     Linearizable,
-    /// There is none; these operations, by their places in the input, show it.
+    /// These operations, by their indexes in the input, show it.
     Illegal(Vec<usize>),
-    /// Not applicable: a value was written twice, or there are steps other than reads and writes.
-    Beyond,
+    /// A value was written twice, or there are steps other than reads and writes.
+    NotApplicable,
 }
 
 /// A write and the reads that saw its value.
 #[derive(Clone, Copy, Debug)]
-struct Cluster {
+struct WriteWithReaders {
     /// The write; `None` for the absence at the beginning.
     write: Option<usize>,
     /// The operation that ended first, and where.
@@ -189,29 +185,28 @@ struct Cluster {
     last_call: (u64, Option<usize>),
 }
 
-impl Cluster {
-    fn of_write(i: usize, op: &Op) -> Self {
-        let (end, call) = (after_zero(op.end), after_zero(op.call));
+impl WriteWithReaders {
+    fn from_write(i: usize, op: &RegisterOp) -> Self {
+        let (end, call) = (shifted_index(op.end), shifted_index(op.call));
         Self { write: Some(i), first_end: (end, Some(i)), last_call: (call, Some(i)) }
     }
 
-    fn read(&mut self, i: usize, op: &Op) {
-        self.first_end = self.first_end.min((after_zero(op.end), Some(i)));
-        self.last_call = self.last_call.max((after_zero(op.call), Some(i)));
+    fn add_read(&mut self, i: usize, op: &RegisterOp) {
+        self.first_end = self.first_end.min((shifted_index(op.end), Some(i)));
+        self.last_call = self.last_call.max((shifted_index(op.call), Some(i)));
     }
 
-    fn is_forward(&self) -> bool {
+    fn is_forward_zone(&self) -> bool {
         self.first_end.0 < self.last_call.0
     }
 
-    /// The operations that make it what it is.
-    fn shown_by(&self) -> impl Iterator<Item = usize> {
+    fn defining_ops(&self) -> impl Iterator<Item = usize> {
         [self.write, self.first_end.1, self.last_call.1].into_iter().flatten()
     }
 }
 
 /// A shifted event index: 0 is before the first event.
-fn after_zero(place: u64) -> u64 {
+fn shifted_index(place: u64) -> u64 {
     place.saturating_add(1)
 }
 
@@ -230,45 +225,46 @@ fn after_zero(place: u64) -> u64 {
 /// The history is linearizable just if no read ended before its write began, no two forward zones
 /// overlap, and no backward zone lies inside a forward one. The absence at the beginning is a value
 /// that was written before everything. A write that never ended counts as ending never, and is left
-/// out if nobody saw its value ([`super::linearizable::without_unseen`]).
+/// out if nobody saw its value ([`super::linearizable::drop_unobserved_writes`]).
 ///
 /// It relies on unique values and on nothing that a server says but the values. Compare-and-swap and
 /// deletions are beyond it.
 ///
 /// Decides a register that is absent at first.
-pub(crate) fn zones(ops: &[Op]) -> Zones {
+pub(crate) fn check_by_zones(ops: &[RegisterOp]) -> ZoneCheckResult {
     // Before everything, and absent.
-    let absent = Cluster { write: None, first_end: (0, None), last_call: (0, None) };
+    let absent = WriteWithReaders { write: None, first_end: (0, None), last_call: (0, None) };
     let mut clusters = BTreeMap::from([(None, absent)]);
     for (i, op) in ops.iter().enumerate() {
         match op.step {
-            Step::Write(value) => {
-                if clusters.insert(Some(value), Cluster::of_write(i, op)).is_some() {
-                    return Zones::Beyond;
+            RegisterStep::Write(value) => {
+                if clusters.insert(Some(value), WriteWithReaders::from_write(i, op)).is_some() {
+                    return ZoneCheckResult::NotApplicable;
                 }
             }
-            Step::Read(_) => {}
-            Step::Cas(..) | Step::Delete | Step::Refused(_) => return Zones::Beyond,
+            RegisterStep::Read(_) => {}
+            RegisterStep::Cas(..) | RegisterStep::Delete | RegisterStep::Refused(_) => {
+                return ZoneCheckResult::NotApplicable;
+            }
         }
     }
     for (i, op) in ops.iter().enumerate() {
-        let Step::Read(seen) = op.step else { continue };
-        let Some(cluster) = clusters.get_mut(&seen) else { return Zones::Illegal(vec![i]) };
+        let RegisterStep::Read(seen) = op.step else { continue };
+        let Some(cluster) = clusters.get_mut(&seen) else { return ZoneCheckResult::Illegal(vec![i]) };
         if let Some(write) = cluster.write.filter(|&write| op.end < ops[write].call) {
-            return Zones::Illegal(vec![write, i]);
+            return ZoneCheckResult::Illegal(vec![write, i]);
         }
-        cluster.read(i, op);
+        cluster.add_read(i, op);
     }
-    match conflict(clusters.into_values().collect()) {
-        Some((one, other)) => Zones::Illegal(one.shown_by().chain(other.shown_by()).collect()),
-        None => Zones::Linearizable,
+    match find_conflicting_zones(clusters.into_values().collect()) {
+        Some((one, other)) => ZoneCheckResult::Illegal(one.defining_ops().chain(other.defining_ops()).collect()),
+        None => ZoneCheckResult::Linearizable,
     }
 }
 
 /// Returns two clusters that cannot both be contiguous.
-fn conflict(clusters: Vec<Cluster>) -> Option<(Cluster, Cluster)> {
-    let (mut forward, backward): (Vec<_>, Vec<_>) =
-        clusters.into_iter().partition(Cluster::is_forward);
+fn find_conflicting_zones(clusters: Vec<WriteWithReaders>) -> Option<(WriteWithReaders, WriteWithReaders)> {
+    let (mut forward, backward): (Vec<_>, Vec<_>) = clusters.into_iter().partition(WriteWithReaders::is_forward_zone);
     forward.sort_unstable_by_key(|cluster| cluster.first_end.0);
     let overlap = forward.windows(2).find(|two| two[1].first_end.0 < two[0].last_call.0);
     if let Some(two) = overlap {
@@ -281,15 +277,14 @@ fn conflict(clusters: Vec<Cluster>) -> Option<(Cluster, Cluster)> {
     })
 }
 
-/// How much a search may take.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Budget {
+pub(crate) struct SearchBudget {
     pub(crate) time: Duration,
     pub(crate) memory_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Search {
+pub(crate) enum OrderSearchResult {
     Linearizable,
     Illegal,
     /// The time or the memory ran out.
@@ -312,43 +307,41 @@ const CHOICES_PER_CLOCK_CHECK: u32 = 1 << 10;
 /// Open operations have bits of their own. So an entry takes as many bits as operations were
 /// concurrent, not as there are in the history.
 ///
-/// *Exponential at worst*: open operations stay concurrent with everything after them. [`Budget`] is
-/// checked in the loop, and past it the answer is [`Search::GaveUp`], never a guess.
+/// *Exponential at worst*: open operations stay concurrent with everything after them. [`SearchBudget`] is
+/// checked in the loop, and past it the answer is [`OrderSearchResult::GaveUp`], never a guess.
 ///
 /// Looks for a legal order of these operations on a register that is absent at first.
-pub(crate) fn search(ops: &[Op], budget: Budget) -> Search {
+pub(crate) fn search_linearization(ops: &[RegisterOp], budget: SearchBudget) -> OrderSearchResult {
     let watch = Stopwatch::start();
-    let mut tree = Tree::new(ops);
+    let mut tree = LinearizationSearch::new(ops);
     for choices in 1_u32.. {
         match tree.advance() {
             Some(found) => return found,
-            None if budget.memory_bytes < tree.tried_bytes => {
-                return Search::GaveUp("the memory for what was tried ran out");
+            None if budget.memory_bytes < tree.visited_bytes => {
+                return OrderSearchResult::GaveUp("the memory for what was tried ran out");
             }
             None if choices % CHOICES_PER_CLOCK_CHECK == 0 && budget.time < watch.elapsed() => {
-                return Search::GaveUp("the time ran out");
+                return OrderSearchResult::GaveUp("the time ran out");
             }
             None => {}
         }
     }
-    Search::GaveUp("the count of choices ran out")
+    OrderSearchResult::GaveUp("the count of choices ran out")
 }
 
-/// No entry of the list.
-const NONE: usize = usize::MAX;
+const NO_ENTRY: usize = usize::MAX;
 
-/// A beginning or an end, in a doubly linked list.
+/// An invocation or a completion, in a doubly linked list.
 #[derive(Clone, Copy, Debug)]
-struct Entry {
+struct CallReturnNode {
     op: usize,
     is_call: bool,
-    before: usize,
-    after: usize,
+    prev: usize,
+    next: usize,
 }
 
-/// A choice, with what is needed to backtrack.
 #[derive(Clone, Copy, Debug)]
-struct Choice {
+struct BacktrackFrame {
     op: usize,
     state: Option<u64>,
     first: usize,
@@ -357,38 +350,38 @@ struct Choice {
 
 /// A memo entry: a set of linearized operations and the resulting state.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Tried {
+struct SearchMemoKey {
     state: Option<u64>,
     first: usize,
     bits: Box<[u64]>,
 }
 
 #[derive(Debug)]
-struct Tree<'a> {
-    ops: &'a [Op],
-    /// Of each operation its number: those that ended come first, in the order of their beginnings.
+struct LinearizationSearch<'a> {
+    ops: &'a [RegisterOp],
+    /// Each operation's number: completed ones come first, in invocation order.
     numbers: Vec<usize>,
     ended: usize,
     ended_ordered: usize,
-    entries: Vec<Entry>,
-    /// The entries of each operation: its beginning and its end.
-    places: Vec<(usize, usize)>,
+    entries: Vec<CallReturnNode>,
+    /// Each operation's entries: invocation and completion.
+    entry_indexes: Vec<(usize, usize)>,
     head: usize,
-    at: usize,
+    cursor: usize,
     state: Option<u64>,
-    /// By number: what is ordered.
+    /// Bit set of the linearized operations, by number.
     ordered: Vec<u64>,
-    /// The first that ended and is not ordered.
+    /// The first completed operation not yet linearized.
     first: usize,
-    /// Beyond the last that ended and is ordered.
+    /// One past the last completed, linearized operation.
     beyond: usize,
-    choices: Vec<Choice>,
-    tried: HashSet<Tried>,
-    tried_bytes: usize,
+    choices: Vec<BacktrackFrame>,
+    visited: HashSet<SearchMemoKey>,
+    visited_bytes: usize,
 }
 
-impl<'a> Tree<'a> {
-    fn new(ops: &'a [Op]) -> Self {
+impl<'a> LinearizationSearch<'a> {
+    fn new(ops: &'a [RegisterOp]) -> Self {
         let mut by_call: Vec<usize> = (0..ops.len()).collect();
         by_call.sort_unstable_by_key(|&op| (ops[op].is_open(), ops[op].call));
         let mut numbers = vec![0; ops.len()];
@@ -404,95 +397,95 @@ impl<'a> Tree<'a> {
         }
         events.sort_unstable_by_key(|&(at, ..)| at);
         let mut entries = Vec::with_capacity(events.len());
-        let mut places = vec![(NONE, NONE); ops.len()];
+        let mut entry_indexes = vec![(NO_ENTRY, NO_ENTRY); ops.len()];
         for (i, &(_, is_call, op)) in events.iter().enumerate() {
-            let after = if i + 1 < events.len() { i + 1 } else { NONE };
-            entries.push(Entry { op, is_call, before: i.wrapping_sub(1), after });
-            *(if is_call { &mut places[op].0 } else { &mut places[op].1 }) = i;
+            let next = if i + 1 < events.len() { i + 1 } else { NO_ENTRY };
+            entries.push(CallReturnNode { op, is_call, prev: i.wrapping_sub(1), next });
+            *(if is_call { &mut entry_indexes[op].0 } else { &mut entry_indexes[op].1 }) = i;
         }
         Self {
             ops,
             numbers,
             ended: ops.iter().filter(|op| !op.is_open()).count(),
             ended_ordered: 0,
-            head: if entries.is_empty() { NONE } else { 0 },
-            at: if entries.is_empty() { NONE } else { 0 },
+            head: if entries.is_empty() { NO_ENTRY } else { 0 },
+            cursor: if entries.is_empty() { NO_ENTRY } else { 0 },
             entries,
-            places,
+            entry_indexes,
             state: None,
             ordered: vec![0; ops.len().div_ceil(64)],
             first: 0,
             beyond: 0,
             choices: Vec::new(),
-            tried: HashSet::new(),
-            tried_bytes: 0,
+            visited: HashSet::new(),
+            visited_bytes: 0,
         }
     }
 
     /// Looks at one entry; returns the result once there is one.
-    fn advance(&mut self) -> Option<Search> {
+    fn advance(&mut self) -> Option<OrderSearchResult> {
         if self.ended_ordered == self.ended {
-            return Some(Search::Linearizable);
+            return Some(OrderSearchResult::Linearizable);
         }
-        let entry = self.entries[self.at];
+        let entry = self.entries[self.cursor];
         if !entry.is_call {
-            let Some(choice) = self.choices.pop() else { return Some(Search::Illegal) };
+            let Some(choice) = self.choices.pop() else { return Some(OrderSearchResult::Illegal) };
             self.backtrack(choice);
-            self.at = self.entries[self.places[choice.op].0].after;
+            self.cursor = self.entries[self.entry_indexes[choice.op].0].next;
             return None;
         }
         let next = self.ops[entry.op].step.apply(self.state);
-        if next.is_some_and(|next| self.choose(entry.op, next)) {
-            self.at = self.head;
+        if next.is_some_and(|next| self.try_linearize(entry.op, next)) {
+            self.cursor = self.head;
         } else {
-            self.at = entry.after;
+            self.cursor = entry.next;
         }
         None
     }
 
     /// Linearizes an operation next, unless that state was already visited.
-    fn choose(&mut self, op: usize, next: Option<u64>) -> bool {
-        let choice = Choice { op, state: self.state, first: self.first, beyond: self.beyond };
-        self.mark(op, next);
-        let tried = self.as_tried();
-        let bytes = size_of::<Tried>() + 16 + 8 * tried.bits.len();
-        if !self.tried.insert(tried) {
-            self.unmark(choice);
+    fn try_linearize(&mut self, op: usize, next: Option<u64>) -> bool {
+        let choice = BacktrackFrame { op, state: self.state, first: self.first, beyond: self.beyond };
+        self.mark_linearized(op, next);
+        let tried = self.memo_key();
+        let bytes = size_of::<SearchMemoKey>() + 16 + 8 * tried.bits.len();
+        if !self.visited.insert(tried) {
+            self.unmark_linearized(choice);
             return false;
         }
-        self.tried_bytes += bytes;
-        let (call, end) = self.places[op];
+        self.visited_bytes += bytes;
+        let (call, end) = self.entry_indexes[op];
         self.unlink(call);
-        if end != NONE {
+        if end != NO_ENTRY {
             self.unlink(end);
         }
         self.choices.push(choice);
         true
     }
 
-    fn backtrack(&mut self, choice: Choice) {
-        let (call, end) = self.places[choice.op];
-        if end != NONE {
+    fn backtrack(&mut self, choice: BacktrackFrame) {
+        let (call, end) = self.entry_indexes[choice.op];
+        if end != NO_ENTRY {
             self.relink(end);
         }
         self.relink(call);
-        self.unmark(choice);
+        self.unmark_linearized(choice);
     }
 
-    fn mark(&mut self, op: usize, next: Option<u64>) {
+    fn mark_linearized(&mut self, op: usize, next: Option<u64>) {
         let number = self.numbers[op];
         self.ordered[number / 64] |= 1 << (number % 64);
         self.state = next;
         if number < self.ended {
             self.ended_ordered += 1;
             self.beyond = self.beyond.max(number + 1);
-            while self.first < self.ended && self.is_ordered(self.first) {
+            while self.first < self.ended && self.is_linearized(self.first) {
                 self.first += 1;
             }
         }
     }
 
-    fn unmark(&mut self, choice: Choice) {
+    fn unmark_linearized(&mut self, choice: BacktrackFrame) {
         let number = self.numbers[choice.op];
         self.ordered[number / 64] &= !(1 << (number % 64));
         self.state = choice.state;
@@ -500,37 +493,37 @@ impl<'a> Tree<'a> {
         self.ended_ordered -= usize::from(number < self.ended);
     }
 
-    fn is_ordered(&self, number: usize) -> bool {
+    fn is_linearized(&self, number: usize) -> bool {
         self.ordered[number / 64] & (1 << (number % 64)) != 0
     }
 
-    fn as_tried(&self) -> Tried {
+    fn memo_key(&self) -> SearchMemoKey {
         // Words from the first gap to the last that is ordered, then those of the open operations.
         let ended = (self.first / 64)..(self.beyond.div_ceil(64)).max(self.first / 64);
         let open = (self.ended / 64).max(ended.end)..self.ordered.len();
         let words = self.ordered[ended].iter().chain(&self.ordered[open]);
-        Tried { state: self.state, first: self.first, bits: words.copied().collect() }
+        SearchMemoKey { state: self.state, first: self.first, bits: words.copied().collect() }
     }
 
     fn unlink(&mut self, i: usize) {
-        let Entry { before, after, .. } = self.entries[i];
-        match before {
-            NONE => self.head = after,
-            _ => self.entries[before].after = after,
+        let CallReturnNode { prev, next, .. } = self.entries[i];
+        match prev {
+            NO_ENTRY => self.head = next,
+            _ => self.entries[prev].next = next,
         }
-        if after != NONE {
-            self.entries[after].before = before;
+        if next != NO_ENTRY {
+            self.entries[next].prev = prev;
         }
     }
 
     fn relink(&mut self, i: usize) {
-        let Entry { before, after, .. } = self.entries[i];
-        match before {
-            NONE => self.head = i,
-            _ => self.entries[before].after = i,
+        let CallReturnNode { prev, next, .. } = self.entries[i];
+        match prev {
+            NO_ENTRY => self.head = i,
+            _ => self.entries[prev].next = i,
         }
-        if after != NONE {
-            self.entries[after].before = i;
+        if next != NO_ENTRY {
+            self.entries[next].prev = i;
         }
     }
 }

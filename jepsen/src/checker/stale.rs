@@ -20,13 +20,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::checker::linearizable::promised;
-use crate::checker::{CounterExample, Finding, Verdict};
-use crate::history::{Function, History, KeyId, Mode, Operation, Outcome, Value};
+use crate::checker::linearizable::effective_read_mode;
+use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
+use crate::history::{
+    ClientOperation, HistoryValue, KeyId, OperationFunction, OperationHistory, OperationOutcome, ReadMode,
+};
 
-/// A mutation that was acknowledged.
 #[derive(Clone, Copy, Debug)]
-struct Done {
+struct AcknowledgedMutation {
     call: u64,
     end: u64,
     end_ns: u64,
@@ -35,89 +36,93 @@ struct Done {
     without_ttl: bool,
     /// It removed one.
     deletes: bool,
-    place: usize,
+    op_index: usize,
 }
 
 #[derive(Debug, Default)]
-struct Mutations {
-    /// Of each shard, by their ends: the highest revision so far, and whose.
+struct MutationIndex {
+    /// Per shard, by completion: the highest revision so far, and its operation.
     shards: BTreeMap<u32, Vec<(u64, u64, usize)>>,
-    /// Of each key, by their ends: the latest beginning so far.
-    keys: BTreeMap<KeyId, Vec<Done>>,
-    /// Of each key: where what may lead to an absence began and ended.
+    /// Per key, by completion: the latest invocation so far.
+    keys: BTreeMap<KeyId, Vec<AcknowledgedMutation>>,
+    /// Per key: start and end of each operation that may remove it.
     removals: BTreeMap<KeyId, Vec<(u64, u64)>>,
     /// The writer of each value, acknowledged or not.
-    makers: BTreeMap<(KeyId, u64), usize>,
+    writers: BTreeMap<(KeyId, u64), usize>,
     evicts: bool,
 }
 
-/// What to make of a stale answer that there is no value.
-enum Absence {
-    /// None was written in time.
+/// How to judge a stale read that found no value.
+enum StaleMissVerdict {
+    /// No value was written in time.
     Explained,
-    /// One was, and may have been removed legitimately.
+    /// A value was written, but may have been removed legitimately.
     Undecided,
-    /// One was, and nothing can have removed it: whose it was.
-    Misses(usize),
+    /// This operation wrote a value, and nothing can have removed it.
+    MissedWrite(usize),
 }
 
 /// Checks all stale reads. `evicts`: any key may vanish, so no absence says anything.
-pub(crate) fn stale(history: &History, allowance: Duration, evicts: bool) -> Option<Finding> {
-    let mutations = Mutations { evicts, ..Mutations::of(history) };
-    let (mut verdict, mut count) = (Verdict::Valid, 0_usize);
+pub(crate) fn check_stale_reads(
+    history: &OperationHistory,
+    allowance: Duration,
+    evicts: bool,
+) -> Option<CheckerFinding> {
+    let mutations = MutationIndex { evicts, ..MutationIndex::from_history(history) };
+    let (mut verdict, mut count) = (CheckerVerdict::Valid, 0_usize);
     let (mut ageless, mut unchecked) = (0_usize, 0_usize);
     for (place, operation) in history.operations.iter().enumerate() {
-        let is_stale = promised(operation) == Some(Mode::Stale);
-        let Some(answer) = operation.answer().filter(|_| is_stale) else { continue };
-        if operation.function != Function::Read {
+        let is_stale = effective_read_mode(operation) == Some(ReadMode::Stale);
+        let Some(response) = operation.ok_payload().filter(|_| is_stale) else { continue };
+        if operation.function != OperationFunction::Read {
             continue;
         }
         count += 1;
-        ageless += usize::from(answer.staleness_ms.is_none());
-        let wrong = mutations.future(history, place).or_else(|| {
-            let age = Duration::from_millis(answer.staleness_ms?).saturating_add(allowance);
+        ageless += usize::from(response.staleness_ms.is_none());
+        let wrong = mutations.find_future_read(history, place).or_else(|| {
+            let age = Duration::from_millis(response.staleness_ms?).saturating_add(allowance);
             let age_ns = u64::try_from(age.as_nanos()).unwrap_or(u64::MAX);
             let since_ns = operation.call.time_ns.checked_sub(age_ns)?;
-            unchecked += usize::from(mutations.is_undecided(history, place, since_ns));
-            mutations.too_old(history, place, since_ns)
+            unchecked += usize::from(mutations.is_miss_undecidable(history, place, since_ns));
+            mutations.find_too_stale_read(history, place, since_ns)
         });
-        verdict = verdict.and(wrong.map_or(Verdict::Valid, Verdict::Invalid));
+        verdict = verdict.most_severe(wrong.map_or(CheckerVerdict::Valid, CheckerVerdict::Invalid));
     }
     if ageless != 0 {
         let why = format!("{ageless} stale answers do not say how old they are");
-        verdict = verdict.and(Verdict::Unknown(why));
+        verdict = verdict.most_severe(CheckerVerdict::Unknown(why));
     }
     let allowance_ms = allowance.as_millis();
-    let grounds = format!(
+    let evidence = format!(
         "{count} stale answers, with {allowance_ms} ms for clocks; {unchecked} absences that a \
          deletion or a ttl may explain"
     );
-    (count != 0).then_some(Finding { checker: "stale", verdict, grounds })
+    (count != 0).then_some(CheckerFinding { checker: "stale", verdict, evidence })
 }
 
-impl Mutations {
-    fn of(history: &History) -> Self {
+impl MutationIndex {
+    fn from_history(history: &OperationHistory) -> Self {
         let mut all = Self::default();
-        let mut done: Vec<(Option<u32>, KeyId, Done)> = Vec::new();
-        for (place, operation) in history.operations.iter().enumerate() {
+        let mut done: Vec<(Option<u32>, KeyId, AcknowledgedMutation)> = Vec::new();
+        for (op_index, operation) in history.operations.iter().enumerate() {
             let Some(key) = operation.key else { continue };
-            if let Some(made) = made(operation) {
-                all.makers.insert((key, made), place);
-            } else if operation.function != Function::Delete {
+            if let Some(made) = written_value(operation) {
+                all.writers.insert((key, made), op_index);
+            } else if operation.function != OperationFunction::Delete {
                 continue;
             }
-            let deletes = operation.function == Function::Delete;
+            let deletes = operation.function == OperationFunction::Delete;
             let without_ttl = !deletes && operation.ttl_ms.is_none();
-            let is_done = !matches!(operation.outcome, Outcome::Fail(..));
+            let is_done = !matches!(operation.outcome, OperationOutcome::Fail(..));
             if is_done && !without_ttl {
                 let span = (operation.call.index, operation.end_index());
                 all.removals.entry(key).or_default().push(span);
             }
-            if let Outcome::Ok(end, answer) = &operation.outcome {
+            if let OperationOutcome::Ok(end, response) = &operation.outcome {
                 let (call, end, end_ns) = (operation.call.index, end.index, end.time_ns);
-                let revision = answer.revision;
-                let one = Done { call, end, end_ns, revision, without_ttl, deletes, place };
-                done.push((answer.shard, key, one));
+                let revision = response.revision;
+                let one = AcknowledgedMutation { call, end, end_ns, revision, without_ttl, deletes, op_index };
+                done.push((response.shard, key, one));
             }
         }
         done.sort_unstable_by_key(|(.., done)| done.end);
@@ -125,36 +130,34 @@ impl Mutations {
             all.keys.entry(key).or_default().push(done);
             let Some((shard, revision)) = shard.zip(done.revision) else { continue };
             let highest = all.shards.entry(shard).or_default();
-            let last = highest.last().map_or((revision, done.place), |last| (last.1, last.2));
-            let (revision, place) = last.max((revision, done.place));
-            highest.push((done.end_ns, revision, place));
+            let last = highest.last().map_or((revision, done.op_index), |last| (last.1, last.2));
+            let (revision, op_index) = last.max((revision, done.op_index));
+            highest.push((done.end_ns, revision, op_index));
         }
         all
     }
 
-    fn future(&self, history: &History, place: usize) -> Option<CounterExample> {
-        let (key, value, operation) = seen(history, place)?;
+    fn find_future_read(&self, history: &OperationHistory, place: usize) -> Option<CounterExample> {
+        let (key, value, operation) = observed_value(history, place)?;
         let value = value?;
-        let Some(&maker) = self.makers.get(&(key, value)) else {
+        let Some(&maker) = self.writers.get(&(key, value)) else {
             let why = "a value was read that nobody wrote".to_owned();
-            return Some(CounterExample::of(history, why, vec![place]));
+            return Some(CounterExample::new(history, why, vec![place]));
         };
         let why = "a value was read before its write had begun".to_owned();
         (operation.end_index() < history.operations[maker].call.index)
-            .then(|| CounterExample::of(history, why, vec![maker, place]))
+            .then(|| CounterExample::new(history, why, vec![maker, place]))
     }
 
-    fn too_old(&self, history: &History, place: usize, since_ns: u64) -> Option<CounterExample> {
-        let (key, value, operation) = seen(history, place)?;
-        let answer = operation.answer()?;
-        let admitted = answer.staleness_ms.unwrap_or_default();
+    fn find_too_stale_read(&self, history: &OperationHistory, place: usize, since_ns: u64) -> Option<CounterExample> {
+        let (key, value, operation) = observed_value(history, place)?;
+        let response = operation.ok_payload()?;
+        let admitted = response.staleness_ms.unwrap_or_default();
         let missed = |other: usize| {
-            let why = format!(
-                "a stale answer that admits {admitted} ms misses what was acknowledged earlier"
-            );
-            CounterExample::of(history, why, vec![other, place])
+            let why = format!("a stale answer that admits {admitted} ms misses what was acknowledged earlier");
+            CounterExample::new(history, why, vec![other, place])
         };
-        if let Some((shard, applied)) = answer.shard.zip(answer.applied)
+        if let Some((shard, applied)) = response.shard.zip(response.applied)
             && let Some(highest) = self.shards.get(&shard)
         {
             let by_then = highest.partition_point(|&(end_ns, ..)| end_ns < since_ns);
@@ -166,64 +169,63 @@ impl Mutations {
         let done = self.keys.get(&key)?;
         let by_then = done.partition_point(|done| done.end_ns < since_ns);
         let Some(value) = value else {
-            return match self.absence(key, operation, &done[..by_then]) {
-                Absence::Misses(other) => Some(missed(other)),
-                Absence::Explained | Absence::Undecided => None,
+            return match self.classify_miss(key, operation, &done[..by_then]) {
+                StaleMissVerdict::MissedWrite(other) => Some(missed(other)),
+                StaleMissVerdict::Explained | StaleMissVerdict::Undecided => None,
             };
         };
-        let written = history.operations[*self.makers.get(&(key, value))?].end_index();
+        let written = history.operations[*self.writers.get(&(key, value))?].end_index();
         // The latest of them is enough: ends grow, and an earlier one that began later is between.
         let replaced = done[..by_then].iter().rev().find(|done| written < done.call)?;
-        (self.makers.get(&(key, value)) != Some(&replaced.place)).then(|| missed(replaced.place))
+        (self.writers.get(&(key, value)) != Some(&replaced.op_index)).then(|| missed(replaced.op_index))
     }
 
     /// Whether an absence cannot be judged, given what the response promises.
-    fn is_undecided(&self, history: &History, place: usize, since_ns: u64) -> bool {
-        let Some((key, None, operation)) = seen(history, place) else { return false };
+    fn is_miss_undecidable(&self, history: &OperationHistory, place: usize, since_ns: u64) -> bool {
+        let Some((key, None, operation)) = observed_value(history, place) else { return false };
         let Some(done) = self.keys.get(&key) else { return false };
         let by_then = done.partition_point(|done| done.end_ns < since_ns);
-        matches!(self.absence(key, operation, &done[..by_then]), Absence::Undecided)
+        matches!(self.classify_miss(key, operation, &done[..by_then]), StaleMissVerdict::Undecided)
     }
 
     /// Classifies an absence, given the writes acknowledged in time. The last invoked write without
     /// a ttl is the hardest to remove.
-    fn absence(&self, key: KeyId, read: &Operation, done: &[Done]) -> Absence {
+    fn classify_miss(&self, key: KeyId, read: &ClientOperation, done: &[AcknowledgedMutation]) -> StaleMissVerdict {
         if done.iter().all(|done| done.deletes) {
-            return Absence::Explained;
+            return StaleMissVerdict::Explained;
         }
         if self.evicts {
-            return Absence::Undecided;
+            return StaleMissVerdict::Undecided;
         }
         let without_ttl = done.iter().filter(|done| done.without_ttl);
         let Some(last) = without_ttl.max_by_key(|done| done.call) else {
-            return Absence::Undecided;
+            return StaleMissVerdict::Undecided;
         };
         let end = read.end_index();
         let removes = |&(from, until): &(u64, u64)| last.call < until && from < end;
         let removals = self.removals.get(&key);
         if removals.is_some_and(|removals| removals.iter().any(removes)) {
-            return Absence::Undecided;
+            return StaleMissVerdict::Undecided;
         }
-        Absence::Misses(last.place)
+        StaleMissVerdict::MissedWrite(last.op_index)
     }
 }
 
-/// The value that a read of a key saw.
-fn seen(history: &History, place: usize) -> Option<(KeyId, Option<u64>, &Operation)> {
+fn observed_value(history: &OperationHistory, place: usize) -> Option<(KeyId, Option<u64>, &ClientOperation)> {
     let operation = &history.operations[place];
-    let value = match operation.answer()?.value {
-        Value::Null => None,
-        Value::One(value) => Some(value),
-        Value::Pair(..) | Value::Many(_) => return None,
+    let value = match operation.ok_payload()?.value {
+        HistoryValue::Null => None,
+        HistoryValue::One(value) => Some(value),
+        HistoryValue::Pair(..) | HistoryValue::Many(_) => return None,
     };
     Some((operation.key?, value, operation))
 }
 
-fn made(operation: &Operation) -> Option<u64> {
+fn written_value(operation: &ClientOperation) -> Option<u64> {
     match (operation.function, &operation.value, &operation.outcome) {
-        (_, _, Outcome::Fail(..)) => None,
-        (Function::Write | Function::Add, Value::One(value), _)
-        | (Function::Cas, Value::Pair(_, value), _) => Some(*value),
+        (_, _, OperationOutcome::Fail(..)) => None,
+        (OperationFunction::Write | OperationFunction::Add, HistoryValue::One(value), _)
+        | (OperationFunction::Cas, HistoryValue::Pair(_, value), _) => Some(*value),
         _ => None,
     }
 }

@@ -17,49 +17,47 @@
 //!
 //! An unanswered write has no known deadline, so only rule 3 applies to its value. An open write
 //! without a ttl explains no absence. Rules 2 to 4 rely on revisions, which
-//! [`super::shards::certificate`] checks.
+//! [`super::shards::check_revision_claims`] checks.
 
 use std::collections::BTreeMap;
 
-use crate::checker::{CounterExample, Finding, Verdict};
-use crate::history::{Function, History, KeyId, Operation, Outcome, Value};
+use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
+use crate::history::{ClientOperation, HistoryValue, KeyId, OperationFunction, OperationHistory, OperationOutcome};
 
-/// A mutation of a key that was acknowledged.
 #[derive(Clone, Copy, Debug)]
-struct Stored {
+struct TtlMutation {
     value: Option<u64>,
     at_ms: Option<u64>,
     deadline_ms: Option<u64>,
-    place: usize,
+    op_index: usize,
 }
 
-/// What was read of a key: count, log time, value, the value's revision, place.
-type Seen = (u64, u64, Option<u64>, Option<u64>, usize);
+/// Count, log time, value, the value's revision, operation index.
+type TtlReadObservation = (u64, u64, Option<u64>, Option<u64>, usize);
 
-/// What is said of what is left: that, the log time, the revision, place.
-type Left = (Option<u64>, u64, u64, usize);
+/// Remaining TTL, log time, revision, operation index.
+type ReportedTtl = (Option<u64>, u64, u64, usize);
 
 #[derive(Debug, Default)]
-struct Key {
+struct KeyTtlHistory {
     /// By revision.
-    stored: BTreeMap<u64, Stored>,
-    seen: Vec<Seen>,
-    left: Vec<Left>,
-    open: Vec<Open>,
+    mutations: BTreeMap<u64, TtlMutation>,
+    reads: Vec<TtlReadObservation>,
+    reported_ttls: Vec<ReportedTtl>,
+    open: Vec<IndeterminateMutation>,
     expires: bool,
 }
 
-/// An indeterminate mutation that may explain an absence.
+/// May explain an absence.
 #[derive(Clone, Copy, Debug)]
-struct Open {
-    /// Where it began.
+struct IndeterminateMutation {
+    /// Its invocation index.
     call: u64,
-    /// How long what it wrote was to live; a deletion leaves nothing from the beginning.
-    lasts_ms: u64,
+    /// The TTL of what it wrote; 0 for a deletion.
+    ttl_ms: u64,
 }
 
-/// What to make of an absence.
-enum Absence {
+enum TtlMissVerdict {
     /// The latest write legitimately expired or was deleted, or there was none.
     Explained,
     /// An open mutation may explain it.
@@ -69,85 +67,84 @@ enum Absence {
 }
 
 /// Checks all keys that were written with a time to live.
-pub(crate) fn ttl(history: &History) -> Option<Finding> {
-    let mut keys: BTreeMap<KeyId, Key> = BTreeMap::new();
+pub(crate) fn check_ttl(history: &OperationHistory) -> Option<CheckerFinding> {
+    let mut keys: BTreeMap<KeyId, KeyTtlHistory> = BTreeMap::new();
     for (place, operation) in history.operations.iter().enumerate() {
         if let Some(id) = operation.key {
-            keys.entry(id).or_default().take(history, place);
+            keys.entry(id).or_default().add_operation(history, place);
         }
     }
     keys.retain(|_, key| key.expires);
-    let mut verdict = Verdict::Valid;
+    let mut verdict = CheckerVerdict::Valid;
     let (mut reads, mut expired) = (0_usize, 0_usize);
     let (mut absences, mut unchecked) = (0_usize, 0_usize);
     for key in keys.values_mut() {
-        key.seen.sort_unstable();
-        reads += key.seen.len();
-        expired += key.seen.iter().filter(|seen| key.has_expired(seen)).count();
-        let absent = key.seen.iter().filter(|seen| seen.2.is_none() && key.last(seen).is_some());
+        key.reads.sort_unstable();
+        reads += key.reads.len();
+        expired += key.reads.iter().filter(|seen| key.has_expired(seen)).count();
+        let absent = key.reads.iter().filter(|seen| seen.2.is_none() && key.last_mutation_as_of(seen).is_some());
         for seen in absent {
             absences += 1;
-            unchecked += usize::from(matches!(key.absence(history, seen), Absence::Unchecked));
+            unchecked += usize::from(matches!(key.classify_miss(history, seen), TtlMissVerdict::Unchecked));
         }
-        let wrong = key.wrong(history).or_else(|| key.check_reported_ttl(history));
-        let wrong = wrong.map_or(Verdict::Valid, Verdict::Invalid);
-        verdict = verdict.and(wrong);
+        let wrong = key.find_violation(history).or_else(|| key.check_reported_ttl(history));
+        let wrong = wrong.map_or(CheckerVerdict::Valid, CheckerVerdict::Invalid);
+        verdict = verdict.most_severe(wrong);
     }
     if expired == 0 {
         let why = "no key was read after it had expired".to_owned();
-        verdict = verdict.and(Verdict::Unknown(why));
+        verdict = verdict.most_severe(CheckerVerdict::Unknown(why));
     }
     if absences < 2 * unchecked {
-        let why =
-            format!("of {absences} absences operations of unknown outcome may explain {unchecked}");
-        verdict = verdict.and(Verdict::Unknown(why));
+        let why = format!("of {absences} absences operations of unknown outcome may explain {unchecked}");
+        verdict = verdict.most_severe(CheckerVerdict::Unknown(why));
     }
     let count = keys.len();
-    let grounds = format!(
+    let evidence = format!(
         "{reads} reads of {count} keys, {expired} of them past a deadline; of {absences} absences \
          {unchecked} not checked, for an operation of unknown outcome may explain them"
     );
-    (count != 0).then_some(Finding { checker: "ttl", verdict, grounds })
+    (count != 0).then_some(CheckerFinding { checker: "ttl", verdict, evidence })
 }
 
-impl Key {
-    fn take(&mut self, history: &History, place: usize) {
-        let operation = &history.operations[place];
-        let mutates = operation.function != Function::Read;
+impl KeyTtlHistory {
+    fn add_operation(&mut self, history: &OperationHistory, op_index: usize) {
+        let operation = &history.operations[op_index];
+        let mutates = operation.function != OperationFunction::Read;
         self.expires |= mutates && operation.ttl_ms.is_some();
-        let answer = match &operation.outcome {
-            Outcome::Ok(_, answer) => answer,
-            Outcome::Open(..) => {
-                let lasts_ms = lasts_ms(operation);
+        let response = match &operation.outcome {
+            OperationOutcome::Ok(_, response) => response,
+            OperationOutcome::Open(..) => {
+                let ttl_ms = effective_ttl_ms(operation);
                 let call = operation.call.index;
-                self.open.extend(lasts_ms.map(|lasts_ms| Open { call, lasts_ms }));
+                self.open.extend(ttl_ms.map(|ttl_ms| IndeterminateMutation { call, ttl_ms }));
                 return;
             }
-            Outcome::Fail(..) => return,
+            OperationOutcome::Fail(..) => return,
         };
-        let value = match (&operation.value, &answer.value) {
-            (_, Value::One(value)) if !mutates => Some(*value),
-            (Value::One(value) | Value::Pair(_, value), _) if mutates => Some(*value),
+        let value = match (&operation.value, &response.value) {
+            (_, HistoryValue::One(value)) if !mutates => Some(*value),
+            (HistoryValue::One(value) | HistoryValue::Pair(_, value), _) if mutates => Some(*value),
             _ => None,
         };
-        if let Some(((at, revision), _)) = answer.log_time_ms.zip(answer.revision).zip(value) {
-            self.left.push((answer.ttl_ms, at, revision, place));
+        if let Some(((at, revision), _)) = response.log_time_ms.zip(response.revision).zip(value) {
+            self.reported_ttls.push((response.ttl_ms, at, revision, op_index));
         }
         if mutates {
-            let deadline_ms = operation.ttl_ms.zip(answer.log_time_ms).map(|(ttl, at)| ttl + at);
-            if let Some(revision) = answer.revision {
-                let at_ms = answer.log_time_ms;
-                self.stored.insert(revision, Stored { value, at_ms, deadline_ms, place });
+            let deadline_ms = operation.ttl_ms.zip(response.log_time_ms).map(|(ttl, at)| ttl + at);
+            if let Some(revision) = response.revision {
+                let at_ms = response.log_time_ms;
+                self.mutations.insert(revision, TtlMutation { value, at_ms, deadline_ms, op_index });
             }
-        } else if let Some((applied, at)) = answer.applied.zip(answer.log_time_ms) {
-            self.seen.push((applied, at, value, answer.revision, place));
+        } else if let Some((applied, at)) = response.applied.zip(response.log_time_ms) {
+            self.reads.push((applied, at, value, response.revision, op_index));
         }
     }
 
     /// A response reports an impossible remaining ttl.
-    fn check_reported_ttl(&self, history: &History) -> Option<CounterExample> {
-        self.left.iter().find_map(|&(left_ms, at, revision, place)| {
-            let stored = self.stored.get(&revision)?;
+    fn check_reported_ttl(&self, history: &OperationHistory) -> Option<CounterExample> {
+        self.reported_ttls.iter().find_map(|&(left_ms, at, revision, place)| {
+            let stored = self.mutations.get(&revision)?;
             let why = match (left_ms, stored.deadline_ms) {
                 (None, _) => return None,
                 (Some(1..), Some(deadline_ms)) if at + left_ms? <= deadline_ms => return None,
@@ -159,53 +156,52 @@ impl Key {
                     format!("{left_ms} ms are said to be left of what has no deadline")
                 }
             };
-            Some(CounterExample::of(history, why, vec![stored.place, place]))
+            Some(CounterExample::new(history, why, vec![stored.op_index, place]))
         })
     }
 
-    /// What was done to the key last, as of an answer.
-    fn last(&self, &(applied, ..): &Seen) -> Option<&Stored> {
-        self.stored.range(..=applied).next_back().map(|(_, stored)| stored)
+    fn last_mutation_as_of(&self, &(applied, ..): &TtlReadObservation) -> Option<&TtlMutation> {
+        self.mutations.range(..=applied).next_back().map(|(_, stored)| stored)
     }
 
-    fn has_expired(&self, seen: &Seen) -> bool {
-        let deadline_ms = self.last(seen).and_then(|stored| stored.deadline_ms);
+    fn has_expired(&self, seen: &TtlReadObservation) -> bool {
+        let deadline_ms = self.last_mutation_as_of(seen).and_then(|stored| stored.deadline_ms);
         seen.2.is_none() && deadline_ms.is_some_and(|deadline_ms| deadline_ms <= seen.1)
     }
 
-    fn wrong(&self, history: &History) -> Option<CounterExample> {
-        self.seen.iter().enumerate().find_map(|(i, seen)| {
+    fn find_violation(&self, history: &OperationHistory) -> Option<CounterExample> {
+        self.reads.iter().enumerate().find_map(|(i, seen)| {
             let (why, other) = match seen.2 {
-                Some(value) => self.shown_too_late(seen, value).or_else(|| self.returned(i))?,
-                None => match self.absence(history, seen) {
-                    Absence::TooEarly(why, place) => (why, place),
-                    Absence::Explained | Absence::Unchecked => return None,
+                Some(value) => self.find_read_after_expiry(seen, value).or_else(|| self.find_resurrection(i))?,
+                None => match self.classify_miss(history, seen) {
+                    TtlMissVerdict::TooEarly(why, place) => (why, place),
+                    TtlMissVerdict::Explained | TtlMissVerdict::Unchecked => return None,
                 },
             };
-            Some(CounterExample::of(history, why, vec![other, seen.4]))
+            Some(CounterExample::new(history, why, vec![other, seen.4]))
         })
     }
 
-    fn shown_too_late(&self, seen: &Seen, value: u64) -> Option<(String, usize)> {
-        let stored = self.stored.get(&seen.3?).filter(|stored| stored.value == Some(value))?;
+    fn find_read_after_expiry(&self, seen: &TtlReadObservation, value: u64) -> Option<(String, usize)> {
+        let stored = self.mutations.get(&seen.3?).filter(|stored| stored.value == Some(value))?;
         let late_ms = seen.1.checked_sub(stored.deadline_ms?)?;
-        Some((format!("it was read {late_ms} ms past its deadline, by log time"), stored.place))
+        Some((format!("it was read {late_ms} ms past its deadline, by log time"), stored.op_index))
     }
 
-    fn absence(&self, history: &History, seen: &Seen) -> Absence {
+    fn classify_miss(&self, history: &OperationHistory, seen: &TtlReadObservation) -> TtlMissVerdict {
         let &(_, at, _, _, place) = seen;
-        let Some(stored) = self.last(seen).filter(|stored| stored.value.is_some()) else {
-            return Absence::Explained;
+        let Some(stored) = self.last_mutation_as_of(seen).filter(|stored| stored.value.is_some()) else {
+            return TtlMissVerdict::Explained;
         };
         if stored.deadline_ms.is_some_and(|deadline_ms| deadline_ms <= at) {
-            return Absence::Explained;
+            return TtlMissVerdict::Explained;
         }
         let end = history.operations[place].end_index();
         // If the write time is unknown, any of them may have expired by now.
         let since_ms = stored.at_ms.map_or(u64::MAX, |written| at.saturating_sub(written));
-        let explains = |open: &Open| open.call < end && open.lasts_ms <= since_ms;
+        let explains = |open: &IndeterminateMutation| open.call < end && open.ttl_ms <= since_ms;
         if self.open.iter().any(explains) {
-            return Absence::Unchecked;
+            return TtlMissVerdict::Unchecked;
         }
         let why = match stored.deadline_ms {
             Some(deadline_ms) => {
@@ -213,23 +209,23 @@ impl Key {
             }
             None => "it was gone, although it had no deadline".to_owned(),
         };
-        Absence::TooEarly(why, stored.place)
+        TtlMissVerdict::TooEarly(why, stored.op_index)
     }
 
     /// A value of this revision was absent at an earlier count or time.
-    fn returned(&self, i: usize) -> Option<(String, usize)> {
-        let (.., revision, _) = self.seen[i];
+    fn find_resurrection(&self, i: usize) -> Option<(String, usize)> {
+        let (.., revision, _) = self.reads[i];
         let revision = revision?;
-        let earlier = self.seen[..i].iter().rev();
+        let earlier = self.reads[..i].iter().rev();
         let mut since = earlier.take_while(|seen| revision <= seen.0);
         let absent = since.find(|seen| seen.2.is_none())?;
         Some(("it was absent, and then it was there again".to_owned(), absent.4))
     }
 }
 
-/// How long what a mutation leaves behind lasts: `None` if without a ttl, or if it is a read.
-fn lasts_ms(operation: &Operation) -> Option<u64> {
-    let is_read = operation.function == Function::Read;
-    let lasts_ms = if operation.function == Function::Delete { Some(0) } else { operation.ttl_ms };
+/// The TTL of a mutation's result. `None`: no TTL, or a read.
+fn effective_ttl_ms(operation: &ClientOperation) -> Option<u64> {
+    let is_read = operation.function == OperationFunction::Read;
+    let lasts_ms = if operation.function == OperationFunction::Delete { Some(0) } else { operation.ttl_ms };
     lasts_ms.filter(|_| !is_read)
 }

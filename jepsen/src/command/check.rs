@@ -5,14 +5,15 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use serde::de::DeserializeOwned;
-use steadfast_cli::command::Globals;
+use steadfast_cli::command::GlobalOptions;
 use steadfast_cli::exit::Exit;
-use steadfast_cli::output::style::Format;
+use steadfast_cli::output::style::OutputFormat;
 
-use super::{CommandError, print, say};
-use crate::checker::{self, CounterExample, Results, Settings, Verdict};
+use super::{JepsenError, print_stderr, print_stdout};
+use crate::checker::{self, CheckerResults, CheckerSettings, CheckerVerdict, CounterExample};
 use crate::history::{
-    self, Account, Function, History, KeyId, Moment, Operation, Part, Process, Value,
+    self, BankAccount, ClientOperation, EventTime, HarnessComponent, HistoryProcess, HistoryValue, KeyId,
+    OperationFunction, OperationHistory,
 };
 use crate::report;
 use crate::run::{self, folder};
@@ -32,103 +33,101 @@ or exited unexpectedly.";
 
 /// The arguments.
 #[derive(Clone, Debug, clap::Args)]
-pub struct Check {
+pub struct CheckRunCliArgs {
     /// The run's directory
     dir: PathBuf,
 }
 
-impl Check {
-    pub(super) fn run(self, globals: &Globals) -> Result<Exit, CommandError> {
+impl CheckRunCliArgs {
+    pub(super) fn run(self, globals: &GlobalOptions) -> Result<Exit, JepsenError> {
         let verdict = check_and_print(&self.dir, globals)?;
-        let outcome = outcome(&self.dir)?;
-        print_unexpected(&outcome);
-        Ok(exit(&verdict, &outcome))
+        let outcome = read_run_outcome(&self.dir)?;
+        print_unexpected_events(&outcome);
+        Ok(verdict_exit_code(&verdict, &outcome))
     }
 }
 
 /// Checks the history in the folder of a run, writes and prints what was found, and returns it.
-pub(super) fn check_and_print(dir: &Path, globals: &Globals) -> Result<Verdict, CommandError> {
-    let (history, settings, results) = check_folder(dir)?;
-    if globals.output == Format::Json {
-        print(&results.to_json(&history, &settings).to_string());
+pub(super) fn check_and_print(dir: &Path, globals: &GlobalOptions) -> Result<CheckerVerdict, JepsenError> {
+    let (history, settings, results) = check_run_folder(dir)?;
+    if globals.output == OutputFormat::Json {
+        print_stdout(&results.to_json(&history, &settings).to_string());
     } else {
-        print(&table(&history, &results));
+        print_stdout(&format_results(&history, &results));
     }
-    if let Some(bytes) = history.cut_bytes.filter(|_| !globals.quiet) {
-        say(&format!("the last line was unfinished: {bytes} bytes of it were left out"));
+    if let Some(bytes) = history.truncated_bytes.filter(|_| !globals.quiet) {
+        print_stderr(&format!("the last line was unfinished: {bytes} bytes of it were left out"));
     }
     if !globals.quiet {
-        say(&format!("report: {}", dir.join(folder::REPORT).display()));
+        print_stderr(&format!("report: {}", dir.join(folder::REPORT_FILE).display()));
     }
     Ok(results.verdict)
 }
 
 /// Checks the history in the folder of a run. Nothing of an earlier checking is left if it fails.
-pub(crate) fn check_folder(dir: &Path) -> Result<(History, Settings, Results), CommandError> {
-    forget(dir)?;
-    let history = read(dir)?;
-    let settings = read_json(dir, folder::SETTINGS)?;
-    let results = conclude(dir, &history, &settings)?;
+pub(crate) fn check_run_folder(dir: &Path) -> Result<(OperationHistory, CheckerSettings, CheckerResults), JepsenError> {
+    remove_old_results(dir)?;
+    let history = read_history(dir)?;
+    let settings = read_json_or_default(dir, folder::SETTINGS_FILE)?;
+    let results = check_and_write_results(dir, &history, &settings)?;
     Ok((history, settings, results))
 }
 
-/// Says what nodes did that they should not have done.
-pub(crate) fn print_unexpected(outcome: &run::Outcome) {
+pub(crate) fn print_unexpected_events(outcome: &run::TestRunOutcome) {
     for line in outcome.ended.iter().chain(&outcome.panics) {
-        say(&format!("unexpected: {line}"));
+        print_stderr(&format!("unexpected: {line}"));
     }
     if let Some(why) = &outcome.restless {
-        say(&format!("unexpected: the cluster did not come to rest: {why}"));
+        print_stderr(&format!("unexpected: the cluster did not come to rest: {why}"));
     }
-    if !outcome.served() {
-        say("unexpected: not every node served again");
+    if !outcome.all_nodes_recovered() {
+        print_stderr("unexpected: not every node served again");
     }
 }
 
 /// A run's exit code. The verdict on the history takes precedence.
-pub(crate) fn exit(verdict: &Verdict, outcome: &run::Outcome) -> Exit {
+pub(crate) fn verdict_exit_code(verdict: &CheckerVerdict, outcome: &run::TestRunOutcome) -> Exit {
     let broken = !outcome.ended.is_empty() || !outcome.panics.is_empty();
     match verdict {
-        Verdict::Valid if !outcome.served() => Exit::Unhealthy,
-        Verdict::Valid if broken => Exit::Unexpected,
-        Verdict::Valid => Exit::Done,
-        Verdict::Invalid(_) => Exit::Violation,
-        Verdict::Unknown(_) => Exit::Undecided,
+        CheckerVerdict::Valid if !outcome.all_nodes_recovered() => Exit::Unhealthy,
+        CheckerVerdict::Valid if broken => Exit::Unexpected,
+        CheckerVerdict::Valid => Exit::Done,
+        CheckerVerdict::Invalid(_) => Exit::Violation,
+        CheckerVerdict::Unknown(_) => Exit::Undecided,
     }
 }
 
-/// Checks a history, and writes results and report into the folder of its run.
-pub(crate) fn conclude(
+pub(crate) fn check_and_write_results(
     dir: &Path,
-    history: &History,
-    settings: &Settings,
-) -> Result<Results, CommandError> {
-    let results = checker::check(history, settings);
+    history: &OperationHistory,
+    settings: &CheckerSettings,
+) -> Result<CheckerResults, JepsenError> {
+    let results = checker::check_history(history, settings);
     let json = results.to_json(history, settings);
     let json = serde_json::to_vec_pretty(&json).expect("it has string keys alone");
-    write(dir.join(folder::RESULTS), &json)?;
-    let page = report::html(history, &results, &read_json(dir, folder::RUN)?);
-    write(dir.join(folder::REPORT), page.as_bytes())?;
+    write_file(dir.join(folder::RESULTS_FILE), &json)?;
+    let page = report::render_html_report(history, &results, &read_json_or_default(dir, folder::RUN_FILE)?);
+    write_file(dir.join(folder::REPORT_FILE), page.as_bytes())?;
     Ok(results)
 }
 
-pub(crate) fn read(dir: &Path) -> Result<History, CommandError> {
-    let path = dir.join(folder::HISTORY);
+pub(crate) fn read_history(dir: &Path) -> Result<OperationHistory, JepsenError> {
+    let path = dir.join(folder::HISTORY_FILE);
     if !path.is_file() {
-        return Err(CommandError::NoRun(dir.to_owned()));
+        return Err(JepsenError::NoRun(dir.to_owned()));
     }
-    history::read(&path).map_err(|source| CommandError::History { path, source })
+    history::read_history_file(&path).map_err(|source| JepsenError::History { path, source })
 }
 
 /// Removes earlier results, so they cannot pass for those of a check that fails.
-fn forget(dir: &Path) -> Result<(), CommandError> {
-    if !dir.join(folder::HISTORY).is_file() {
+fn remove_old_results(dir: &Path) -> Result<(), JepsenError> {
+    if !dir.join(folder::HISTORY_FILE).is_file() {
         return Ok(());
     }
-    for path in [folder::RESULTS, folder::REPORT].map(|name| dir.join(name)) {
+    for path in [folder::RESULTS_FILE, folder::REPORT_FILE].map(|name| dir.join(name)) {
         match fs::remove_file(&path) {
             Err(source) if source.kind() != io::ErrorKind::NotFound => {
-                return Err(CommandError::Io { path, source });
+                return Err(JepsenError::Io { path, source });
             }
             Ok(()) | Err(_) => {}
         }
@@ -137,64 +136,62 @@ fn forget(dir: &Path) -> Result<(), CommandError> {
 }
 
 /// Reads a JSON file of a run; the default if there is none.
-fn read_json<T: DeserializeOwned + Default>(dir: &Path, name: &str) -> Result<T, CommandError> {
+fn read_json_or_default<T: DeserializeOwned + Default>(dir: &Path, name: &str) -> Result<T, JepsenError> {
     let path = dir.join(name);
     match fs::read(&path) {
-        Ok(text) => {
-            serde_json::from_slice(&text).map_err(|source| CommandError::Settings { path, source })
-        }
+        Ok(text) => serde_json::from_slice(&text).map_err(|source| JepsenError::Settings { path, source }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),
-        Err(source) => Err(CommandError::Io { path, source }),
+        Err(source) => Err(JepsenError::Io { path, source }),
     }
 }
 
 /// Returns what a run saw besides its history, if it wrote that down.
-pub(super) fn outcome(dir: &Path) -> Result<run::Outcome, CommandError> {
-    let mut record: serde_json::Value = read_json(dir, folder::RUN)?;
+pub(super) fn read_run_outcome(dir: &Path) -> Result<run::TestRunOutcome, JepsenError> {
+    let mut record: serde_json::Value = read_json_or_default(dir, folder::RUN_FILE)?;
     let Some(outcome) = record.get_mut("outcome").map(serde_json::Value::take) else {
-        return Ok(run::Outcome::default());
+        return Ok(run::TestRunOutcome::default());
     };
-    let path = dir.join(folder::RUN);
-    serde_json::from_value(outcome).map_err(|source| CommandError::Settings { path, source })
+    let path = dir.join(folder::RUN_FILE);
+    serde_json::from_value(outcome).map_err(|source| JepsenError::Settings { path, source })
 }
 
-pub(crate) fn write(path: PathBuf, bytes: &[u8]) -> Result<(), CommandError> {
-    fs::write(&path, bytes).map_err(|source| CommandError::Io { path, source })
+pub(crate) fn write_file(path: PathBuf, bytes: &[u8]) -> Result<(), JepsenError> {
+    fs::write(&path, bytes).map_err(|source| JepsenError::Io { path, source })
 }
 
-pub(crate) fn table(history: &History, results: &Results) -> String {
+pub(crate) fn format_results(history: &OperationHistory, results: &CheckerResults) -> String {
     let mut text = format!(
         "{}: {} operations, {} events",
-        results.verdict.word(),
+        results.verdict.as_str(),
         history.operations.len(),
-        history.events
+        history.event_count
     );
     for finding in &results.findings {
-        let (checker, word) = (finding.checker, finding.verdict.word());
-        let line = format!("{checker:<14} {word:<8} {}", finding.grounds);
-        add(&mut text, line.trim_end());
+        let (checker, word) = (finding.checker, finding.verdict.as_str());
+        let line = format!("{checker:<14} {word:<8} {}", finding.evidence);
+        append_line(&mut text, line.trim_end());
         match &finding.verdict {
-            Verdict::Valid => {}
-            Verdict::Unknown(why) => add(&mut text, &format!("{:23} {why}", "")),
-            Verdict::Invalid(found) => explain(&mut text, history, found),
+            CheckerVerdict::Valid => {}
+            CheckerVerdict::Unknown(why) => append_line(&mut text, &format!("{:23} {why}", "")),
+            CheckerVerdict::Invalid(found) => append_counter_example(&mut text, history, found),
         }
     }
     text
 }
 
-fn explain(text: &mut String, history: &History, found: &CounterExample) {
+fn append_counter_example(text: &mut String, history: &OperationHistory, found: &CounterExample) {
     let key = found.key.as_ref().map_or_else(String::new, |key| format!("{key}: "));
     let size = found.operations.len();
     let minimal = if found.minimal { "" } else { " (not the fewest)" };
     let shown = if size == 0 { String::new() } else { format!(", by {size} operations{minimal}") };
-    add(text, &format!("{:23} {key}{}{shown}", "", found.why));
+    append_line(text, &format!("{:23} {key}{}{shown}", "", found.why));
     for &place in &found.operations {
-        let line = report::describe(history, &history.operations[place]);
-        add(text, &format!("{:25} {line}", ""));
+        let line = report::describe_operation(history, &history.operations[place]);
+        append_line(text, &format!("{:25} {line}", ""));
     }
 }
 
-fn add(text: &mut String, line: &str) {
+fn append_line(text: &mut String, line: &str) {
     write!(text, "\n{line}").expect("text takes text");
 }
 
@@ -210,55 +207,54 @@ balance transfer version]. The end marker is omitted.";
 
 /// The arguments.
 #[derive(Clone, Debug, clap::Args)]
-pub struct Export {
+pub struct ExportHistoryCliArgs {
     /// Output format
     #[arg(long, value_name = "FORM", default_value = "edn")]
-    format: Form,
+    format: HistoryExportFormat,
     /// The run's directory
     dir: PathBuf,
 }
 
 /// The forms that there are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Form {
+pub(crate) enum HistoryExportFormat {
     /// Jepsen's format, written to DIR/history.edn
     Edn,
 }
 
-impl Export {
-    pub(super) fn run(self, globals: &Globals) -> Result<Exit, CommandError> {
-        let history = read(&self.dir)?;
+impl ExportHistoryCliArgs {
+    pub(super) fn run(self, globals: &GlobalOptions) -> Result<Exit, JepsenError> {
+        let history = read_history(&self.dir)?;
         let (path, text) = match self.format {
-            Form::Edn => (self.dir.join(folder::EDN), edn(&history)),
+            HistoryExportFormat::Edn => (self.dir.join(folder::EDN_FILE), history_to_edn(&history)),
         };
-        write(path.clone(), text.as_bytes())?;
+        write_file(path.clone(), text.as_bytes())?;
         if !globals.quiet {
-            say(&format!("{}: {} events", path.display(), history.events));
+            print_stderr(&format!("{}: {} events", path.display(), history.event_count));
         }
         Ok(Exit::Done)
     }
 }
 
 /// Returns a history as EDN, one event a line, in their order.
-pub(crate) fn edn(history: &History) -> String {
+pub(crate) fn history_to_edn(history: &OperationHistory) -> String {
     let mut lines: Vec<(u64, String)> = Vec::new();
     for operation in &history.operations {
-        lines.push((operation.call.index, line(history, operation, operation.call, "invoke")));
-        let kind = operation.outcome.word();
-        if let Some(end) = operation.end() {
-            lines.push((end.index, line(history, operation, end, kind)));
+        lines.push((operation.call.index, format_edn_event(history, operation, operation.call, "invoke")));
+        let kind = operation.outcome.completion_type();
+        if let Some(end) = operation.end_time() {
+            lines.push((end.index, format_edn_event(history, operation, end, kind)));
         }
     }
     for event in history.faults.iter().chain(&history.comparisons) {
-        let (index, time, function) = (event.index, event.time_ns, event.function.word());
-        let nemesis = event.process == Process::Harness(Part::Nemesis);
+        let (index, time, function) = (event.index, event.time_ns, event.function.as_str());
+        let nemesis = event.process == HistoryProcess::Harness(HarnessComponent::Nemesis);
         let (process, said) = match (&event.fault, &event.replicas) {
             (Some(fault), _) => ("nemesis", fault.to_string()),
             (None, Some(replicas)) => ("observer", serde_json::json!(replicas).to_string()),
             (None, None) => (if nemesis { "nemesis" } else { "observer" }, String::new()),
         };
-        let shard =
-            event.answer.shard.map_or_else(String::new, |shard| format!(", :shard {shard}"));
+        let shard = event.answer.shard.map_or_else(String::new, |shard| format!(", :shard {shard}"));
         let line = format!(
             "{{:index {index}, :time {time}, :process :{process}, :type :info, :f :{function}, :value {said:?}{shard}}}"
         );
@@ -268,24 +264,22 @@ pub(crate) fn edn(history: &History) -> String {
     lines.into_iter().fold(String::new(), |text, (_, line)| text + &line + "\n")
 }
 
-fn line(history: &History, operation: &Operation, at: Moment, kind: &str) -> String {
-    let function = operation.function.word();
-    let answer = operation.answer().filter(|_| kind == "ok");
-    let reads = operation.function.reads();
-    let value = answer.filter(|_| reads).map_or(&operation.value, |answer| &answer.value);
+fn format_edn_event(history: &OperationHistory, operation: &ClientOperation, at: EventTime, kind: &str) -> String {
+    let function = operation.function.as_str();
+    let response = operation.ok_payload().filter(|_| kind == "ok");
+    let reads = operation.function.is_read();
+    let value = response.filter(|_| reads).map_or(&operation.value, |response| &response.value);
     let mut line = format!(
         "{{:index {}, :time {}, :process {}, :type :{kind}, :f :{function}, :value {}",
         at.index,
         at.time_ns,
         operation.process,
-        with_key(history, operation.key, value, operation.function == Function::List)
+        format_edn_value(history, operation.key, value, operation.function == OperationFunction::List)
     );
-    let told =
-        operation.response().filter(|_| kind != "invoke").map(|(_, answer)| &answer.accounts);
+    let told = operation.response().filter(|_| kind != "invoke").map(|(_, response)| &response.accounts);
     let accounts = told.unwrap_or(&operation.accounts);
     if !accounts.is_empty() && (kind == "invoke" || told.is_some()) {
-        let one =
-            |it: &Account| format!("[{} {} {} {}]", it.account, it.balance, it.by, it.revision);
+        let one = |it: &BankAccount| format!("[{} {} {} {}]", it.account, it.balance, it.by, it.revision);
         let accounts: Vec<String> = accounts.iter().map(one).collect();
         write!(line, ", :accounts [{}]", accounts.join(" ")).expect("text takes text");
     }
@@ -294,13 +288,13 @@ fn line(history: &History, operation: &Operation, at: Moment, kind: &str) -> Str
             write!(line, ", :{name} {value}").expect("text takes text");
         }
     };
-    if let Some(answer) = answer {
-        add("node", answer.node.map(u64::from));
-        add("shard", answer.shard.map(u64::from));
-        add("revision", answer.revision);
-        add("applied", answer.applied);
-        add("log-time-ms", answer.log_time_ms);
-        add("staleness-ms", answer.staleness_ms);
+    if let Some(response) = response {
+        add("node", response.node.map(u64::from));
+        add("shard", response.shard.map(u64::from));
+        add("revision", response.revision);
+        add("applied", response.applied);
+        add("log-time-ms", response.log_time_ms);
+        add("staleness-ms", response.staleness_ms);
     }
     if let Some(error) = operation.error().filter(|_| kind != "invoke") {
         write!(line, ", :error {error:?}").expect("text takes text");
@@ -309,20 +303,20 @@ fn line(history: &History, operation: &Operation, at: Moment, kind: &str) -> Str
 }
 
 /// Returns a value with its key. `ordered`: its elements are a list, which has an order.
-fn with_key(history: &History, key: Option<KeyId>, value: &Value, ordered: bool) -> String {
+fn format_edn_value(history: &OperationHistory, key: Option<KeyId>, value: &HistoryValue, ordered: bool) -> String {
     let number = |value: &Option<u64>| value.map_or("nil".to_owned(), |value| value.to_string());
     let value = match value {
-        Value::Null => "nil".to_owned(),
-        Value::One(value) => value.to_string(),
-        Value::Pair(old, new) => format!("[{} {new}]", number(old)),
-        Value::Many(values) => {
+        HistoryValue::Null => "nil".to_owned(),
+        HistoryValue::One(value) => value.to_string(),
+        HistoryValue::Pair(old, new) => format!("[{} {new}]", number(old)),
+        HistoryValue::Many(values) => {
             let words: Vec<String> = values.iter().map(u64::to_string).collect();
             let words = words.join(" ");
             if ordered { format!("[{words}]") } else { format!("#{{{words}}}") }
         }
     };
     match key {
-        Some(key) => format!("[{:?} {value}]", history.key(key)),
+        Some(key) => format!("[{:?} {value}]", history.key_name(key)),
         None => value,
     }
 }

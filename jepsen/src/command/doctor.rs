@@ -1,13 +1,13 @@
 //! `steadfast jepsen doctor`: which faults this machine can inject, and what the others need.
 
 use clap::ValueEnum;
-use steadfast_cli::command::tool::find;
+use steadfast_cli::command::tool::find_tool_executable;
 use steadfast_cli::exit::Exit;
 
-use super::{CommandError, print};
-use crate::env::Kind;
-use crate::nemesis::Nemesis;
-use crate::probe::{Probe, Setup, probe};
+use super::{JepsenError, print_stdout};
+use crate::env::EnvironmentKind;
+use crate::nemesis::FaultKind;
+use crate::probe::{HarnessSetup, HostFaultSupport, probe_fault_support};
 
 pub(crate) const HELP: &str = "\
 Shows which faults can be injected on this machine, and what to install for the others.
@@ -22,47 +22,43 @@ simulates a power cut, fills and freezes a disk, attaches to a process, and clea
 
 /// Says what can be broken here.
 #[derive(Clone, Debug, clap::Args)]
-pub struct Doctor {}
+pub struct DoctorCliArgs {}
 
-impl Doctor {
-    /// Prints a line for each fault.
-    pub(crate) fn run(&self) -> Result<Exit, CommandError> {
-        let found = probe();
-        let kind = best(&found);
+impl DoctorCliArgs {
+    pub(crate) fn run(&self) -> Result<Exit, JepsenError> {
+        let found = probe_fault_support();
+        let kind = default_environment(&found);
         let mut lines = vec![match &found.netns {
-            None => {
-                "netns          available: a network and a disk of its own for each node".to_owned()
-            }
+            None => "netns          available: a network and a disk of its own for each node".to_owned(),
             Some(why) => format!("netns          missing: {why}; runs use --env local"),
         }];
         lines.push("local          available: loopback and folders".to_owned());
-        for nemesis in Nemesis::value_variants() {
+        for nemesis in FaultKind::value_variants() {
             let name = nemesis.name();
-            lines.push(match found.missing(*nemesis, kind) {
+            lines.push(match found.why_unsupported(*nemesis, kind) {
                 None => format!("{name:<14} available"),
                 Some(why) => format!("{name:<14} missing: {why}"),
             });
         }
-        print(&lines.join("\n"));
+        print_stdout(&lines.join("\n"));
         Ok(Exit::Done)
     }
 }
 
 /// Finds the program of the nodes, and what can be done here.
-pub(super) fn find_setup(asked: Option<Kind>) -> Result<Setup, CommandError> {
-    let program = find("steadfast")?;
-    if asked == Some(Kind::Local) {
-        return Ok(Setup { kind: Kind::Local, probe: Probe::default(), program });
+pub(super) fn detect_harness_setup(asked: Option<EnvironmentKind>) -> Result<HarnessSetup, JepsenError> {
+    let program = find_tool_executable("steadfast")?;
+    if asked == Some(EnvironmentKind::Local) {
+        return Ok(HarnessSetup { environment: EnvironmentKind::Local, support: HostFaultSupport::default(), program });
     }
-    let probe = probe();
-    if let (Some(why), Some(Kind::Netns)) = (&probe.netns, asked) {
+    let support = probe_fault_support();
+    if let (Some(why), Some(EnvironmentKind::Netns)) = (&support.netns, asked) {
         let why = format!("--env netns: {why}; `steadfast jepsen doctor` says more");
-        return Err(CommandError::Asked(why));
+        return Err(JepsenError::InvalidOptions(why));
     }
-    Ok(Setup { kind: best(&probe), probe, program })
+    Ok(HarnessSetup { environment: default_environment(&support), support, program })
 }
 
-/// Returns the default environment.
-fn best(found: &Probe) -> Kind {
-    if found.netns.is_none() { Kind::Netns } else { Kind::Local }
+fn default_environment(found: &HostFaultSupport) -> EnvironmentKind {
+    if found.netns.is_none() { EnvironmentKind::Netns } else { EnvironmentKind::Local }
 }

@@ -1,4 +1,4 @@
-//! `steadfast jepsen mutants`: hunts each mutant of [`MATRIX`], and runs the controls.
+//! `steadfast jepsen mutants`: hunts each mutant of [`MUTANT_SCENARIOS`], and runs the controls.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,27 +6,29 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::json;
-use steadfast_cli::command::Globals;
+use steadfast_cli::command::GlobalOptions;
 use steadfast_cli::exit::Exit;
-use steadfast_cli::output::style::Format;
+use steadfast_cli::output::style::OutputFormat;
 use tokio::time::Instant;
 
-use super::doctor::find_setup;
-use super::run::{run_interruptibly, time};
-use super::{CommandError, check, print, say};
-use crate::checker::{Results, Verdict};
-use crate::env::Kind;
-use crate::mutants::{BY_TEST, Cell, ENV, Expected, MATRIX, names};
-use crate::nemesis::Nemesis;
-use crate::probe::Setup;
-use crate::run::{self, Options, Outcome};
+use super::doctor::detect_harness_setup;
+use super::run::{parse_duration, run_interruptibly};
+use super::{JepsenError, check, print_stderr, print_stdout};
+use crate::checker::{CheckerResults, CheckerVerdict};
+use crate::env::EnvironmentKind;
+use crate::mutants::{
+    CAUGHT_BY_UNIT_TEST, MUTANT_ENV_VAR, MUTANT_SCENARIOS, MutantExpectation, MutantScenario, mutant_names,
+};
+use crate::nemesis::FaultKind;
+use crate::probe::HarnessSetup;
+use crate::run::{self, TestRunOptions, TestRunOutcome};
 
 /// The fault-free time before the first fault.
-const HEALTHY: Duration = Duration::from_secs(1);
+const FAULT_FREE_START: Duration = Duration::from_secs(1);
 const NODES: u32 = 3;
 
 #[derive(Clone, Debug, serde::Serialize)]
-pub(crate) struct HuntResult {
+pub(crate) struct MutantRunResult {
     /// What caught it, and how. Empty: nothing did.
     pub(crate) by: Vec<String>,
     /// Whether all is proven right.
@@ -38,82 +40,80 @@ pub(crate) struct HuntResult {
     pub(crate) folder: PathBuf,
 }
 
-impl Cell {
-    /// Returns the faults that cannot be done there, and why.
-    pub(crate) fn missing(&self, setup: &Setup) -> Option<String> {
-        let kinds = self.schedule(NODES, 0).kinds();
-        kinds.into_iter().find_map(|nemesis| {
-            setup.missing(nemesis).map(|why| format!("{} {why}", nemesis.name()))
-        })
+impl MutantScenario {
+    /// Returns the unsupported faults, and why.
+    pub(crate) fn why_unsupported(&self, setup: &HarnessSetup) -> Option<String> {
+        let kinds = self.fault_schedule(NODES, 0).fault_kinds();
+        kinds
+            .into_iter()
+            .find_map(|nemesis| setup.why_unsupported(nemesis).map(|why| format!("{} {why}", nemesis.name())))
     }
 
     /// Runs it once, with mutant or unmodified nodes. A run that does not end catches nothing.
-    async fn hunt(
+    async fn run_once(
         &self,
-        setup: &Setup,
+        setup: &HarnessSetup,
         mutant: bool,
         seed: u64,
         folder: &Path,
-    ) -> Result<HuntResult, CommandError> {
+    ) -> Result<MutantRunResult, JepsenError> {
         let began = Instant::now();
-        fs::create_dir_all(folder)
-            .map_err(|source| CommandError::Io { path: folder.to_owned(), source })?;
-        let options = self.options(setup, mutant, seed, folder);
-        let outcome = run::run(&options).await?;
-        let found = HuntResult::of(folder, &outcome)?;
-        Ok(HuntResult { took_s: began.elapsed().as_secs_f64(), ..found })
+        fs::create_dir_all(folder).map_err(|source| JepsenError::Io { path: folder.to_owned(), source })?;
+        let options = self.run_options(setup, mutant, seed, folder);
+        let outcome = run::execute_run(&options).await?;
+        let found = MutantRunResult::from_run_folder(folder, &outcome)?;
+        Ok(MutantRunResult { took_s: began.elapsed().as_secs_f64(), ..found })
     }
 
-    fn options(&self, setup: &Setup, mutant: bool, seed: u64, folder: &Path) -> Options {
-        let schedule = self.schedule(NODES, seed);
-        let named = mutant.then_some((ENV, self.mutant));
+    fn run_options(&self, setup: &HarnessSetup, mutant: bool, seed: u64, folder: &Path) -> TestRunOptions {
+        let schedule = self.fault_schedule(NODES, seed);
+        let named = mutant.then_some((MUTANT_ENV_VAR, self.mutant));
         let environment = self.settings.iter().copied().chain(named);
-        Options {
-            nemeses: schedule.kinds(),
+        TestRunOptions {
+            nemeses: schedule.fault_kinds(),
             nodes: NODES,
             shards: self.shards,
             concurrency: self.clients,
-            time: Duration::from_secs(self.time_s),
+            time: Duration::from_secs(self.duration_s),
             environment: environment.map(|(name, value)| (name.into(), value.into())).collect(),
-            healthy: HEALTHY,
+            fault_free_start: FAULT_FREE_START,
             // A journal that commits by itself would save what nobody synced.
-            commit_s: (setup.kind == Kind::Netns).then_some(300),
+            journal_commit_s: (setup.environment == EnvironmentKind::Netns).then_some(300),
             schedule: Some(schedule),
-            ..Options::new(setup.clone(), self.workload, seed, folder.to_owned())
+            ..TestRunOptions::new(setup.clone(), self.workload, seed, folder.to_owned())
         }
     }
 }
 
-impl HuntResult {
-    /// Checks a run as `jepsen run` does: by what it was asked for, down to the mark of its end.
-    pub(crate) fn of(folder: &Path, outcome: &Outcome) -> Result<Self, CommandError> {
-        let (_, _, results) = check::check_folder(folder)?;
-        let by = caught(&results, outcome);
-        let green = by.is_empty() && results.verdict == Verdict::Valid;
+impl MutantRunResult {
+    /// Checks a run as `jepsen run` does: with its own settings, including its end marker.
+    pub(crate) fn from_run_folder(folder: &Path, outcome: &TestRunOutcome) -> Result<Self, JepsenError> {
+        let (_, _, results) = check::check_run_folder(folder)?;
+        let by = detected_violations(&results, outcome);
+        let green = by.is_empty() && results.verdict == CheckerVerdict::Valid;
         let unknown = match results.verdict {
-            Verdict::Unknown(why) if by.is_empty() => Some(why),
-            Verdict::Valid | Verdict::Invalid(_) | Verdict::Unknown(_) => None,
+            CheckerVerdict::Unknown(why) if by.is_empty() => Some(why),
+            CheckerVerdict::Valid | CheckerVerdict::Invalid(_) | CheckerVerdict::Unknown(_) => None,
         };
         Ok(Self { by, green, unknown, took_s: 0.0, folder: folder.to_owned() })
     }
 }
 
-/// Returns what shows that a cluster is broken.
-fn caught(results: &Results, outcome: &Outcome) -> Vec<String> {
+fn detected_violations(results: &CheckerResults, outcome: &TestRunOutcome) -> Vec<String> {
     let mut by = Vec::new();
     for finding in &results.findings {
-        if let Verdict::Invalid(found) = &finding.verdict {
+        if let CheckerVerdict::Invalid(found) = &finding.verdict {
             by.push(format!("{}: {}", finding.checker, found.why));
         }
     }
     for (name, tally) in &outcome.faults {
-        if Nemesis::must_end(name) && tally.bit < tally.tried {
+        if FaultKind::node_must_exit(name) && tally.bit < tally.tried {
             by.push(format!("{name}: the node went on"));
         }
     }
     by.extend(outcome.panics.iter().take(1).map(|line| format!("panicked: {line}")));
     by.extend(outcome.ended.first().map(|line| format!("ended: {line}")));
-    if !outcome.served() {
+    if !outcome.all_nodes_recovered() {
         by.push("not every node served again".to_owned());
     }
     by
@@ -143,17 +143,17 @@ const CONTROL_RUNS_MAX: usize = 2;
 
 /// The matrix, and what is caught.
 #[derive(Clone, Debug, clap::Args)]
-pub struct Mutants {
+pub struct MutantsCliArgs {
     /// Test only this mutant; repeatable [default: all]
-    #[arg(long, value_name = "NAME", value_parser = known)]
+    #[arg(long, value_name = "NAME", value_parser = parse_mutant_name)]
     id: Vec<String>,
 
     /// Node environment [default: netns if `doctor` reports it available]
     #[arg(long, value_name = "NAME")]
-    env: Option<Kind>,
+    env: Option<EnvironmentKind>,
 
     /// Time limit per mutant across runs, such as 90s
-    #[arg(long, value_name = "DURATION", default_value = "90s", value_parser = time)]
+    #[arg(long, value_name = "DURATION", default_value = "90s", value_parser = parse_duration)]
     budget: Duration,
 
     /// Number of control runs without a mutant
@@ -171,7 +171,7 @@ pub struct Mutants {
 
 /// A line of the table.
 #[derive(Debug, serde::Serialize)]
-pub(crate) struct Row {
+pub(crate) struct MutantReportRow {
     mutant: &'static str,
     faults: String,
     /// Whether it is as it must be; `None`: nobody knows.
@@ -183,64 +183,70 @@ pub(crate) struct Row {
     folder: Option<PathBuf>,
 }
 
-impl Mutants {
-    pub(crate) fn run(&self, globals: &Globals) -> Result<Exit, CommandError> {
-        let setup = find_setup(self.env)?;
-        check_built(&setup.program)?;
-        let folder = super::run::folder(self.dir.as_deref(), "mutants", self.seed)
-            .map_err(CommandError::Asked)?;
-        say(&format!("seed {}, in {}", self.seed, folder.display()));
-        let rows = run_interruptibly(async { Ok(self.hunt_all(&setup, &folder).await) })?;
+impl MutantsCliArgs {
+    pub(crate) fn run(&self, globals: &GlobalOptions) -> Result<Exit, JepsenError> {
+        let setup = detect_harness_setup(self.env)?;
+        check_built_with_mutants(&setup.program)?;
+        let folder = super::run::create_run_folder(self.dir.as_deref(), "mutants", self.seed)
+            .map_err(JepsenError::InvalidOptions)?;
+        print_stderr(&format!("seed {}, in {}", self.seed, folder.display()));
+        let rows = run_interruptibly(async { Ok(self.test_all_mutants(&setup, &folder).await) })?;
         let text = serde_json::to_vec_pretty(&json!({ "rows": rows })).expect("it becomes JSON");
-        check::write(folder.join("mutants.json"), &text)?;
-        if globals.output == Format::Json {
-            print(&String::from_utf8_lossy(&text));
+        check::write_file(folder.join("mutants.json"), &text)?;
+        if globals.output == OutputFormat::Json {
+            print_stdout(&String::from_utf8_lossy(&text));
         } else {
-            print(&table(&rows));
+            print_stdout(&format_report_table(&rows));
         }
-        say(&format!("all of it: {}", folder.join("mutants.json").display()));
-        Ok(exit(&rows))
+        print_stderr(&format!("all of it: {}", folder.join("mutants.json").display()));
+        Ok(mutants_exit_code(&rows))
     }
 
-    async fn hunt_all(&self, setup: &Setup, folder: &Path) -> Vec<Row> {
+    async fn test_all_mutants(&self, setup: &HarnessSetup, folder: &Path) -> Vec<MutantReportRow> {
         let meant = |name: &str| self.id.is_empty() || self.id.iter().any(|id| id == name);
         let mut seed = self.seed;
         let mut rows = Vec::new();
-        let cells: Vec<&Cell> = MATRIX.iter().filter(|cell| meant(cell.mutant)).collect();
+        let cells: Vec<&MutantScenario> = MUTANT_SCENARIOS.iter().filter(|cell| meant(cell.mutant)).collect();
         for cell in &cells {
-            let row = self.hunt(cell, setup, folder, &mut seed).await;
-            say(&line(&row));
+            let row = self.run_until_caught(cell, setup, folder, &mut seed).await;
+            print_stderr(&format_report_row(&row));
             rows.push(row);
         }
-        for (mutant, why, test) in BY_TEST.iter().filter(|(name, ..)| meant(name)) {
+        for (mutant, why, test) in CAUGHT_BY_UNIT_TEST.iter().filter(|(name, ..)| meant(name)) {
             let said = format!("not hunted: {why}; the test {test} fails for it");
-            rows.push(Row::not_hunted(mutant, "-".to_owned(), Some(true), &said));
+            rows.push(MutantReportRow::not_run(mutant, "-".to_owned(), Some(true), &said));
         }
-        let usable = cells.iter().filter(|cell| cell.missing(setup).is_none());
+        let usable = cells.iter().filter(|cell| cell.why_unsupported(setup).is_none());
         for (number, cell) in usable.cycle().take(self.control).enumerate() {
-            let row = control(cell, setup, folder, number + 1, &mut seed).await;
-            say(&line(&row));
+            let row = run_control(cell, setup, folder, number + 1, &mut seed).await;
+            print_stderr(&format_report_row(&row));
             rows.push(row);
         }
         rows
     }
 
-    /// Hunts a mutant until it is caught or its time is up.
-    async fn hunt(&self, cell: &Cell, setup: &Setup, folder: &Path, seed: &mut u64) -> Row {
-        let faults = faults(cell);
-        if let Some(why) = cell.missing(setup) {
-            return Row::not_hunted(cell.mutant, faults, None, &format!("skipped: {why}"));
+    /// Gives up when the mutant's time is up.
+    async fn run_until_caught(
+        &self,
+        cell: &MutantScenario,
+        setup: &HarnessSetup,
+        folder: &Path,
+        seed: &mut u64,
+    ) -> MutantReportRow {
+        let faults = format_fault_kinds(cell);
+        if let Some(why) = cell.why_unsupported(setup) {
+            return MutantReportRow::not_run(cell.mutant, faults, None, &format!("skipped: {why}"));
         }
         let began = Instant::now();
-        let mut row = Row::not_hunted(cell.mutant, faults, None, "not caught");
+        let mut row = MutantReportRow::not_run(cell.mutant, faults, None, "not caught");
         loop {
             row.runs += 1;
             let name = match cell.expected {
-                Expected::Caught(_) => format!("{}-{seed}", cell.mutant),
-                Expected::Missed => format!("{}-kill-{seed}", cell.mutant),
+                MutantExpectation::Caught(_) => format!("{}-{seed}", cell.mutant),
+                MutantExpectation::Missed => format!("{}-kill-{seed}", cell.mutant),
             };
-            match cell.hunt(setup, true, *seed, &folder.join(name)).await {
-                Ok(found) => row.note(cell.expected, found),
+            match cell.run_once(setup, true, *seed, &folder.join(name)).await {
+                Ok(found) => row.record_mutant_result(cell.expected, found),
                 Err(error) => row.said = format!("the run failed: {error}"),
             }
             *seed += 1;
@@ -248,7 +254,7 @@ impl Mutants {
             // Repeat if another run fits in the time. A mutant that must be missed runs only once.
             let runs = u32::try_from(row.runs).unwrap_or(u32::MAX);
             let fits = began.elapsed() + began.elapsed() / runs <= self.budget;
-            if row.good == Some(true) || cell.expected == Expected::Missed || !fits {
+            if row.good == Some(true) || cell.expected == MutantExpectation::Missed || !fits {
                 return row;
             }
         }
@@ -256,15 +262,21 @@ impl Mutants {
 }
 
 /// Runs a cell's faults on unmodified nodes, repeating with another seed if coverage is insufficient.
-async fn control(cell: &Cell, setup: &Setup, folder: &Path, number: usize, seed: &mut u64) -> Row {
-    let mut row = Row::not_hunted("none", faults(cell), None, "");
+async fn run_control(
+    cell: &MutantScenario,
+    setup: &HarnessSetup,
+    folder: &Path,
+    number: usize,
+    seed: &mut u64,
+) -> MutantReportRow {
+    let mut row = MutantReportRow::not_run("none", format_fault_kinds(cell), None, "");
     while row.runs < CONTROL_RUNS_MAX && row.good.is_none() {
         row.runs += 1;
         let name = format!("control-{number}-{}-{seed}", cell.mutant);
-        let found = cell.hunt(setup, false, *seed, &folder.join(name)).await;
+        let found = cell.run_once(setup, false, *seed, &folder.join(name)).await;
         *seed += 1;
         match found {
-            Ok(found) => row.note_control(found),
+            Ok(found) => row.record_control_result(found),
             Err(error) => {
                 row.said = format!("the run failed: {error}");
                 break;
@@ -274,24 +286,19 @@ async fn control(cell: &Cell, setup: &Setup, folder: &Path, number: usize, seed:
     row
 }
 
-impl Row {
-    pub(crate) fn not_hunted(
-        mutant: &'static str,
-        faults: String,
-        good: Option<bool>,
-        said: &str,
-    ) -> Self {
+impl MutantReportRow {
+    pub(crate) fn not_run(mutant: &'static str, faults: String, good: Option<bool>, said: &str) -> Self {
         let (said, by) = (said.to_owned(), Vec::new());
         Self { mutant, faults, good, said, by, runs: 0, took_s: 0.0, folder: None }
     }
 
-    fn note(&mut self, expected: Expected, found: HuntResult) {
+    fn record_mutant_result(&mut self, expected: MutantExpectation, found: MutantRunResult) {
         let caught = !found.by.is_empty();
         (self.good, self.said) = match (expected, caught) {
-            (Expected::Caught(_), true) => (Some(true), "caught".to_owned()),
-            (Expected::Caught(_), false) => (Some(false), "NOT CAUGHT".to_owned()),
-            (Expected::Missed, true) => (Some(false), "caught, and should not be".to_owned()),
-            (Expected::Missed, false) => match &found.unknown {
+            (MutantExpectation::Caught(_), true) => (Some(true), "caught".to_owned()),
+            (MutantExpectation::Caught(_), false) => (Some(false), "NOT CAUGHT".to_owned()),
+            (MutantExpectation::Missed, true) => (Some(false), "caught, and should not be".to_owned()),
+            (MutantExpectation::Missed, false) => match &found.unknown {
                 Some(why) => (None, format!("unknown: {why}")),
                 None => (Some(true), "not caught, as expected".to_owned()),
             },
@@ -299,7 +306,7 @@ impl Row {
         (self.by, self.folder) = (found.by, Some(found.folder));
     }
 
-    fn note_control(&mut self, found: HuntResult) {
+    fn record_control_result(&mut self, found: MutantRunResult) {
         (self.good, self.said) = match (&found.unknown, found.green) {
             (_, true) => (Some(true), "green".to_owned()),
             (Some(why), false) => (None, format!("unknown: {why}")),
@@ -310,31 +317,30 @@ impl Row {
     }
 }
 
-fn faults(cell: &Cell) -> String {
-    let kinds = cell.schedule(3, 1).kinds();
+fn format_fault_kinds(cell: &MutantScenario) -> String {
+    let kinds = cell.fault_schedule(3, 1).fault_kinds();
     kinds.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(",")
 }
 
-/// Rejects a binary built without mutants.
-fn check_built(program: &Path) -> Result<(), CommandError> {
+fn check_built_with_mutants(program: &Path) -> Result<(), JepsenError> {
     // Given an unknown mutant, a build with mutants lists them and exits.
     let asked = Command::new(program)
         .args(["start", "--data", "/nonexistent/steadfast"])
-        .env(ENV, "?")
+        .env(MUTANT_ENV_VAR, "?")
         .output()
-        .map_err(|source| CommandError::Io { path: program.to_owned(), source })?;
+        .map_err(|source| JepsenError::Io { path: program.to_owned(), source })?;
     if String::from_utf8_lossy(&asked.stderr).contains("there is no mutant") {
         return Ok(());
     }
-    Err(CommandError::Asked(format!(
+    Err(JepsenError::InvalidOptions(format!(
         "this build ({}) cannot be broken on purpose: build one by `cargo build --features mutants` \
          and run `target/debug/steadfast jepsen mutants`",
         program.display()
     )))
 }
 
-fn known(name: &str) -> Result<String, String> {
-    let names = names();
+fn parse_mutant_name(name: &str) -> Result<String, String> {
+    let names = mutant_names();
     if names.contains(name) {
         return Ok(name.to_owned());
     }
@@ -342,8 +348,8 @@ fn known(name: &str) -> Result<String, String> {
     Err(format!("there is no mutant \"{name}\"; there are {}", names.join(", ")))
 }
 
-/// Where nothing was started nothing was shown.
-pub(crate) fn exit(rows: &[Row]) -> Exit {
+/// Fails if no mutant was run.
+pub(crate) fn mutants_exit_code(rows: &[MutantReportRow]) -> Exit {
     let is_nothing = rows.iter().all(|row| row.runs == 0);
     if rows.iter().any(|row| row.good == Some(false)) {
         Exit::Violation
@@ -354,18 +360,18 @@ pub(crate) fn exit(rows: &[Row]) -> Exit {
     }
 }
 
-fn line(row: &Row) -> String {
+fn format_report_row(row: &MutantReportRow) -> String {
     let took = if row.runs == 0 { "-".to_owned() } else { format!("{:.0} s", row.took_s) };
     let by = row.by.first().map_or_else(String::new, |by| format!("  {by}"));
     let (mutant, faults) = (row.mutant, &row.faults);
     format!("{mutant:<23} {faults:<30} {took:>6} {:>2} {}{by}", row.runs, row.said)
 }
 
-fn table(rows: &[Row]) -> String {
+fn format_report_table(rows: &[MutantReportRow]) -> String {
     let head = format!("{:<23} {:<30} {:>6} {:>2} came of it", "mutant", "faults", "took", "in");
-    let lines = rows.iter().map(line);
-    let good = |row: &&Row| row.good == Some(true);
-    let (controls, mutants): (Vec<&Row>, Vec<&Row>) =
+    let lines = rows.iter().map(format_report_row);
+    let good = |row: &&MutantReportRow| row.good == Some(true);
+    let (controls, mutants): (Vec<&MutantReportRow>, Vec<&MutantReportRow>) =
         rows.iter().partition(|row| row.mutant == "none");
     let end = format!(
         "{} of {} hunts as they must be; {} of {} controls green",
@@ -390,8 +396,7 @@ mod tests {
             let kind = if index % 2 == 0 { "invoke" } else { "ok" };
             let facts = if index % 2 == 0 { "" } else { r#","shard":1,"applied":0"# };
             let read = r#""f":"read","key":"k","mode":"linearizable","value":null"#;
-            let line =
-                format!(r#"{{"index":{index},"time":{index},"process":1,"type":"{kind}",{read}"#);
+            let line = format!(r#"{{"index":{index},"time":{index},"process":1,"type":"{kind}",{read}"#);
             lines += &format!("{line}{facts}}}\n");
         }
         // The key that was only ever absent needs a version somewhere for the certificate.
@@ -400,8 +405,8 @@ mod tests {
         let put = |name: &str, text: &str| {
             fs::write(dir.path().join(name), text).expect("there is room for a file");
         };
-        put(folder::HISTORY, &lines);
-        let green = || HuntResult::of(dir.path(), &Outcome::default()).expect("it is checked");
+        put(folder::HISTORY_FILE, &lines);
+        let green = || MutantRunResult::from_run_folder(dir.path(), &TestRunOutcome::default()).expect("it is checked");
         assert!(green().green, "{:?}", green());
         for (asked, missed) in [
             (r#"{"minima":{"ended":true}}"#, "it lacks the mark of its end"),
@@ -409,7 +414,7 @@ mod tests {
             (r#"{"minima":{"modes":["lease"]}}"#, "answered lease reads"),
             (r#"{"minima":{"faults":{"kill":1}}}"#, "kill with evidence"),
         ] {
-            put(folder::SETTINGS, asked);
+            put(folder::SETTINGS_FILE, asked);
             let found = green();
             let why = found.unknown.expect("it is not green");
             assert!(!found.green && found.by.is_empty() && why.contains(missed), "{why}");

@@ -6,18 +6,18 @@ use std::{fs, io};
 
 use steadfast_cli::api::duration::parse_ms;
 use steadfast_cli::client::token::Token;
-use steadfast_cli::command::Globals;
+use steadfast_cli::command::GlobalOptions;
 use steadfast_cli::exit::Exit;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::command::doctor::find_setup;
-use crate::command::{CommandError, check, say};
-use crate::env::Kind;
+use crate::command::doctor::detect_harness_setup;
+use crate::command::{JepsenError, check, print_stderr};
+use crate::env::EnvironmentKind;
 use crate::mutants;
-use crate::nemesis::{Nemesis, Schedule};
-use crate::probe::{Probe, Setup};
-use crate::run::{self, Options, Outcome, RunError};
-use crate::workload::{Protocol, Workload};
+use crate::nemesis::{FaultKind, FaultSchedule};
+use crate::probe::{HarnessSetup, HostFaultSupport};
+use crate::run::{self, TestRunError, TestRunOptions, TestRunOutcome};
+use crate::workload::{WorkloadKind, WorkloadProtocol};
 
 pub(crate) const HELP: &str = "\
 Starts a cluster of real processes, runs clients against it while injecting faults, heals it, reads
@@ -38,27 +38,25 @@ Exits with 0 if the history is valid, 11 on a violation, and 13 if inconclusive,
 operations or faults, or a skipped fault. For a valid history, exits with 10 if a node did not
 recover, and 1 if a node panicked or exited unexpectedly.";
 
-/// Environment variables passed on to nodes.
-const NODE_VARIABLES: [&str; 2] = [mutants::ENV, mutants::ELECTION_MS_MAX];
-/// Where runs are kept by default.
-const FOLDER: &str = "jepsen-runs";
+const FORWARDED_ENV_VARS: [&str; 2] = [mutants::MUTANT_ENV_VAR, mutants::ELECTION_MS_MAX];
+const DEFAULT_RUNS_FOLDER: &str = "jepsen-runs";
 
 /// Starts a cluster, breaks it and checks it.
 #[derive(Clone, Debug, clap::Args)]
-pub struct Run {
+pub struct JepsenRunCliArgs {
     /// Client workload
     #[arg(long, value_name = "NAME", default_value = "register")]
-    workload: Workload,
+    workload: WorkloadKind,
 
     /// Client protocol; redis also supports `register`, `cas`, `counter` and `set` [default: http;
     /// redis for `append` and `queue`]
     #[arg(long, value_name = "NAME")]
-    protocol: Option<Protocol>,
+    protocol: Option<WorkloadProtocol>,
 
     /// Comma-separated faults to inject, or `none` [default: kill,partition,pause; none with
     /// --endpoint, which supports only transfer]
-    #[arg(long, value_name = "NAMES", value_parser = nemeses)]
-    nemesis: Option<Nemeses>,
+    #[arg(long, value_name = "NAMES", value_parser = parse_fault_kinds)]
+    nemesis: Option<FaultKindList>,
 
     /// Number of nodes, 3 to 9; the `membership` nemesis adds two spare machines
     #[arg(long, value_name = "COUNT", default_value = "3", value_parser = clap::value_parser!(u32).range(3..=9))]
@@ -73,7 +71,7 @@ pub struct Run {
     concurrency: u16,
 
     /// How long to inject faults, such as 60s or 10m
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = time)]
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
     time: Duration,
 
     /// Random seed for the faults and the workload
@@ -82,7 +80,7 @@ pub struct Run {
 
     /// Node environment [default: netns if `doctor` reports it available]
     #[arg(long, value_name = "NAME")]
-    env: Option<Kind>,
+    env: Option<EnvironmentKind>,
 
     /// Replay the faults and seed in this file. Pass the original workload, nodes, shards, clients
     /// and time, which are in run.json
@@ -99,62 +97,60 @@ pub struct Run {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Nemeses(Vec<Nemesis>);
+struct FaultKindList(Vec<FaultKind>);
 
-impl Run {
+impl JepsenRunCliArgs {
     /// Runs the command. `endpoints`: those of an existing cluster, if given.
-    pub(crate) fn run(
-        &self,
-        globals: &Globals,
-        endpoints: Option<&[String]>,
-    ) -> Result<Exit, CommandError> {
+    pub(crate) fn run(&self, globals: &GlobalOptions, endpoints: Option<&[String]>) -> Result<Exit, JepsenError> {
         let ours = endpoints.is_none();
         let setup = if ours {
-            find_setup(self.env)?
+            detect_harness_setup(self.env)?
         } else {
             // Nothing is started for an existing cluster.
-            Setup { kind: Kind::Local, probe: Probe::default(), program: PathBuf::new() }
+            HarnessSetup {
+                environment: EnvironmentKind::Local,
+                support: HostFaultSupport::default(),
+                program: PathBuf::new(),
+            }
         };
-        let options = self.options(ours, setup).map_err(CommandError::Asked)?;
-        let mut options = Options { quiet: globals.quiet, ..options };
+        let options = self.to_run_options(ours, setup).map_err(JepsenError::InvalidOptions)?;
+        let mut options = TestRunOptions { quiet: globals.quiet, ..options };
         // A token from the environment is not meant for the nodes started here.
         if let Some(path) = globals.token_file.as_ref().filter(|_| !ours) {
-            let token =
-                Token::read(path).map_err(|error| CommandError::Asked(error.to_string()))?;
+            let token = Token::read(path).map_err(|error| JepsenError::InvalidOptions(error.to_string()))?;
             options.token = Some(token);
         }
         if !globals.quiet {
-            say(&format!("seed {}, in {}", options.seed, options.folder.display()));
+            print_stderr(&format!("seed {}, in {}", options.seed, options.folder.display()));
         }
         let outcome = match endpoints {
-            Some(endpoints) => run_interruptibly(run::run_existing(&options, endpoints)),
-            None => run_interruptibly(run::run(&options)),
+            Some(endpoints) => run_interruptibly(run::run_on_existing_cluster(&options, endpoints)),
+            None => run_interruptibly(run::execute_run(&options)),
         }?;
         print_outcome(&outcome, globals.quiet);
         let verdict = check::check_and_print(&options.folder, globals)?;
-        Ok(check::exit(&verdict, &outcome))
+        Ok(check::verdict_exit_code(&verdict, &outcome))
     }
 
-    fn options(&self, ours: bool, setup: Setup) -> Result<Options, String> {
+    fn to_run_options(&self, ours: bool, setup: HarnessSetup) -> Result<TestRunOptions, String> {
         let protocol =
-            self.protocol.unwrap_or(if ours { self.workload.protocol() } else { Protocol::Http });
-        if let Some(why) = self.workload.unsupported(protocol) {
+            self.protocol.unwrap_or(if ours { self.workload.default_protocol() } else { WorkloadProtocol::Http });
+        if let Some(why) = self.workload.why_unsupported(protocol) {
             let with = match protocol {
-                Protocol::Redis => "--protocol redis",
-                Protocol::Http if ours => "--protocol http",
-                Protocol::Http => "--endpoint",
+                WorkloadProtocol::Redis => "--protocol redis",
+                WorkloadProtocol::Http if ours => "--protocol http",
+                WorkloadProtocol::Http => "--endpoint",
             };
             return Err(format!("{with} --workload {}: {why}", self.workload.name()));
         }
-        if !ours && protocol == Protocol::Redis {
+        if !ours && protocol == WorkloadProtocol::Redis {
             return Err("--protocol redis: with --endpoint clients speak HTTP".to_owned());
         }
         let schedule = self.schedule.as_deref().map(read_schedule).transpose()?;
         if let Some((schedule, path)) = schedule.as_ref().zip(self.schedule.as_ref()) {
             // An existing cluster's shape is not known yet.
-            let (nodes, shards) =
-                if ours { (self.nodes, self.shards) } else { (u32::MAX, u32::MAX) };
-            let mistake = schedule.mistake(nodes, shards);
+            let (nodes, shards) = if ours { (self.nodes, self.shards) } else { (u32::MAX, u32::MAX) };
+            let mistake = schedule.validation_error(nodes, shards);
             if let Some(mistake) = mistake {
                 return Err(format!("{}: {mistake}", path.display()));
             }
@@ -162,29 +158,28 @@ impl Run {
         let seed = self.seed.or(schedule.as_ref().map(|schedule| schedule.seed));
         let seed = seed.unwrap_or_else(|| rand::random::<u32>().into());
         let nemeses = match (&schedule, &self.nemesis) {
-            (Some(schedule), _) => schedule.kinds(),
-            (None, Some(Nemeses(nemeses))) => nemeses.clone(),
-            (None, None) if ours => vec![Nemesis::Kill, Nemesis::Partition, Nemesis::Pause],
+            (Some(schedule), _) => schedule.fault_kinds(),
+            (None, Some(FaultKindList(nemeses))) => nemeses.clone(),
+            (None, None) if ours => vec![FaultKind::Kill, FaultKind::Partition, FaultKind::Pause],
             (None, None) => Vec::new(),
         };
-        if let Some(other) = nemeses.iter().find(|nemesis| !ours && **nemesis != Nemesis::Transfer)
-        {
+        if let Some(other) = nemeses.iter().find(|nemesis| !ours && **nemesis != FaultKind::Transfer) {
             return Err(format!(
                 "--nemesis {}: with --endpoint the nodes are somebody else's, and nothing of theirs \
                  is broken; what can be asked of them is transfer, or none",
                 other.name()
             ));
         }
-        let still = nemeses.iter().find(|nemesis| nemesis.needs_same_nodes());
-        if let Some(still) = still.filter(|_| nemeses.contains(&Nemesis::Membership)) {
+        let still = nemeses.iter().find(|nemesis| nemesis.needs_fixed_membership());
+        if let Some(still) = still.filter(|_| nemeses.contains(&FaultKind::Membership)) {
             return Err(format!(
                 "--nemesis membership does not go with {}, which counts on nodes that stay where they \
                  are: do a run with each",
                 still.name()
             ));
         }
-        let folder = folder(self.dir.as_deref(), self.workload.name(), seed)?;
-        Ok(Options {
+        let folder = create_run_folder(self.dir.as_deref(), self.workload.name(), seed)?;
+        Ok(TestRunOptions {
             protocol,
             nemeses,
             nodes: self.nodes,
@@ -192,27 +187,25 @@ impl Run {
             concurrency: self.concurrency.into(),
             time: self.time,
             environment: node_environment(),
-            commit_s: self.commit,
+            journal_commit_s: self.commit,
             schedule,
-            ..Options::new(setup, self.workload, seed, folder)
+            ..TestRunOptions::new(setup, self.workload, seed, folder)
         })
     }
 }
 
-/// Makes the folder of a run: the one that was asked for, or one that is named after it.
-pub(crate) fn folder(asked: Option<&Path>, kind: &str, seed: u64) -> Result<PathBuf, String> {
-    let name = |n: u32| Path::new(FOLDER).join(format!("{kind}-{seed}-{n}"));
-    let folder = asked.map(Path::to_owned).unwrap_or_else(|| {
-        (1..).map(name).find(|path| !path.exists()).expect("numbers do not end")
-    });
-    fresh_folder(&folder)
+/// Creates the run's folder: the requested one, or one named after the run.
+pub(crate) fn create_run_folder(asked: Option<&Path>, kind: &str, seed: u64) -> Result<PathBuf, String> {
+    let name = |n: u32| Path::new(DEFAULT_RUNS_FOLDER).join(format!("{kind}-{seed}-{n}"));
+    let folder = asked
+        .map(Path::to_owned)
+        .unwrap_or_else(|| (1..).map(name).find(|path| !path.exists()).expect("numbers do not end"));
+    create_empty_folder(&folder)
 }
 
 /// Makes a folder that must be empty, and returns its absolute path.
-fn fresh_folder(folder: &Path) -> Result<PathBuf, String> {
-    let failed = |path: &Path, error: io::Error| {
-        format!("the folder {} cannot be used: {error}", path.display())
-    };
+fn create_empty_folder(folder: &Path) -> Result<PathBuf, String> {
+    let failed = |path: &Path, error: io::Error| format!("the folder {} cannot be used: {error}", path.display());
     fs::create_dir_all(folder).map_err(|error| failed(folder, error))?;
     let folder = folder.canonicalize().map_err(|error| failed(folder, error))?;
     if folder.to_str().is_none() {
@@ -226,52 +219,50 @@ fn fresh_folder(folder: &Path) -> Result<PathBuf, String> {
 }
 
 /// Runs a future to completion, unless a signal interrupts it.
-pub(crate) fn run_interruptibly<T>(
-    work: impl Future<Output = Result<T, RunError>>,
-) -> Result<T, RunError> {
+pub(crate) fn run_interruptibly<T>(work: impl Future<Output = Result<T, TestRunError>>) -> Result<T, TestRunError> {
     // Nodes die with the thread that started them: it must be this one.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("this machine can make an event queue and a timer");
     runtime.block_on(async {
         tokio::select! {
             biased;
-            name = termination_signal() => Err(RunError::Interrupted(name)),
+            name = wait_for_termination_signal() => Err(TestRunError::Interrupted(name)),
             done = work => done,
         }
     })
 }
 
 /// Prints the outcome, except for the verdict.
-pub(crate) fn print_outcome(outcome: &Outcome, quiet: bool) {
-    let Outcome { ok, fail, info, .. } = outcome;
+pub(crate) fn print_outcome(outcome: &TestRunOutcome, quiet: bool) {
+    let TestRunOutcome { ok, fail, info, .. } = outcome;
     if !quiet {
-        say(&format!("{ok} operations ok, {fail} failed, {info} of unknown outcome"));
+        print_stderr(&format!("{ok} operations ok, {fail} failed, {info} of unknown outcome"));
         for (name, tally) in &outcome.faults {
-            say(&format!("{name}: {} times, with evidence {} times", tally.tried, tally.bit));
+            print_stderr(&format!("{name}: {} times, with evidence {} times", tally.tried, tally.bit));
         }
-        outcome.refused.iter().for_each(|line| say(line));
+        outcome.refused.iter().for_each(|line| print_stderr(line));
     }
     if !outcome.skipped.is_empty() {
         let names: Vec<_> = outcome.skipped.keys().copied().collect();
         for (name, why) in &outcome.skipped {
-            say(&format!("skipped, which is not passed: {name}: {why}"));
+            print_stderr(&format!("skipped, which is not passed: {name}: {why}"));
         }
-        say(&format!(
+        print_stderr(&format!(
             "so the verdict is unknown at best: see `steadfast jepsen doctor`, or ask for faults \
              without {}",
             names.join(" and ")
         ));
     }
-    check::print_unexpected(outcome);
+    check::print_unexpected_events(outcome);
 }
 
 /// Returns the variables passed on to nodes: those that reproduce a finding of `jepsen mutants`.
 fn node_environment() -> Vec<(String, String)> {
     let value = |name: &&str| std::env::var(*name).ok().map(|value| ((*name).to_owned(), value));
-    NODE_VARIABLES.iter().filter_map(value).collect()
+    FORWARDED_ENV_VARS.iter().filter_map(value).collect()
 }
 
-async fn termination_signal() -> &'static str {
+async fn wait_for_termination_signal() -> &'static str {
     let listen = |kind| signal(kind).expect("the system lets signals be handled");
     let mut interrupt = listen(SignalKind::interrupt());
     let mut terminate = listen(SignalKind::terminate());
@@ -284,25 +275,25 @@ async fn termination_signal() -> &'static str {
     }
 }
 
-fn read_schedule(path: &Path) -> Result<Schedule, String> {
+fn read_schedule(path: &Path) -> Result<FaultSchedule, String> {
     let text = fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
     serde_json::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-fn nemeses(text: &str) -> Result<Nemeses, String> {
+fn parse_fault_kinds(text: &str) -> Result<FaultKindList, String> {
     use clap::ValueEnum;
     if text == "none" {
-        return Ok(Nemeses(Vec::new()));
+        return Ok(FaultKindList(Vec::new()));
     }
-    let all: Vec<_> = Nemesis::value_variants().iter().map(|nemesis| nemesis.name()).collect();
-    let one = |name: &str| match Nemesis::from_str(name, false) {
+    let all: Vec<_> = FaultKind::value_variants().iter().map(|nemesis| nemesis.name()).collect();
+    let one = |name: &str| match FaultKind::from_str(name, false) {
         Ok(nemesis) => Ok(nemesis),
         Err(_) => Err(format!("there is no \"{name}\"; there are {} and none", all.join(", "))),
     };
-    text.split(',').map(one).collect::<Result<_, _>>().map(Nemeses)
+    text.split(',').map(one).collect::<Result<_, _>>().map(FaultKindList)
 }
 
-pub(crate) fn time(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     match parse_ms(text).map_err(|error| error.to_string())? {
         0 => Err("a run takes at least 1s".to_owned()),
         ms => Ok(Duration::from_millis(ms)),

@@ -8,22 +8,22 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use serde::Serialize;
-use steadfast_cli::command::Globals;
+use steadfast_cli::command::GlobalOptions;
 use steadfast_cli::exit::Exit;
-use steadfast_cli::html::escape;
-use steadfast_cli::output::style::Format;
+use steadfast_cli::html::escape_html;
+use steadfast_cli::output::style::OutputFormat;
 
-use crate::checker::coverage::Minima;
-use crate::checker::{Finding, Verdict};
-use crate::command::doctor::find_setup;
-use crate::command::run::{folder, run_interruptibly};
-use crate::command::{CommandError, check, print, say};
-use crate::env::Kind;
+use crate::checker::coverage::CoverageMinimums;
+use crate::checker::{CheckerFinding, CheckerVerdict};
+use crate::command::doctor::detect_harness_setup;
+use crate::command::run::{create_run_folder, run_interruptibly};
+use crate::command::{JepsenError, check, print_stderr, print_stdout};
+use crate::env::EnvironmentKind;
 use crate::history::Stopwatch;
-use crate::nemesis::Nemesis;
-use crate::probe::Setup;
-use crate::run::{self, Options, Outcome, RunError};
-use crate::workload::{Protocol, Workload};
+use crate::nemesis::FaultKind;
+use crate::probe::HarnessSetup;
+use crate::run::{self, TestRunError, TestRunOptions, TestRunOutcome};
+use crate::workload::{WorkloadKind, WorkloadProtocol};
 
 pub(crate) const HELP: &str = "\
 Runs a series of workloads under faults, and summarises the results.
@@ -48,10 +48,10 @@ const CONCURRENCY: usize = 9;
 
 /// Runs many.
 #[derive(Clone, Debug, clap::Args)]
-pub struct TestAll {
+pub struct TestAllCliArgs {
     /// Test profile
     #[arg(long, value_name = "NAME", default_value = "ci")]
-    profile: Profile,
+    profile: SuiteProfile,
 
     /// Random seed [default: 1 for ci, random for nightly]
     #[arg(long, value_name = "NUMBER")]
@@ -59,40 +59,39 @@ pub struct TestAll {
 
     /// Node environment [default: netns if `doctor` reports it available]
     #[arg(long, value_name = "NAME")]
-    env: Option<Kind>,
+    env: Option<EnvironmentKind>,
 
     /// Output directory, which must be empty or absent [default: a new one in jepsen-runs]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
 
-/// What all runs have in common.
-struct Common {
+struct SuiteContext {
     seed: u64,
-    setup: Setup,
+    setup: HarnessSetup,
     folder: PathBuf,
-    minima: Minima,
+    minima: CoverageMinimums,
 }
 
-impl TestAll {
-    pub(super) fn run(&self, globals: &Globals) -> Result<Exit, CommandError> {
-        let setup = find_setup(self.env)?;
-        let common = self.common(setup, globals.quiet).map_err(CommandError::Asked)?;
+impl TestAllCliArgs {
+    pub(super) fn run(&self, globals: &GlobalOptions) -> Result<Exit, JepsenError> {
+        let setup = detect_harness_setup(self.env)?;
+        let common = self.suite_context(setup, globals.quiet).map_err(JepsenError::InvalidOptions)?;
         let mut ran = Vec::new();
-        for cell in self.profile.cells() {
-            let one = common.run(&cell)?;
+        for cell in self.profile.scenarios() {
+            let one = common.run_scenario(&cell)?;
             if !globals.quiet {
-                say(&format!("{}: {} after {} s {}", one.cell, one.verdict, one.seconds, one.why));
+                print_stderr(&format!("{}: {} after {} s {}", one.cell, one.verdict, one.seconds, one.why));
             }
             ran.push(one);
         }
-        let lenient = self.profile != Profile::Nightly;
-        let summary = Summary::of(self.profile_name(), common.seed, lenient, ran);
+        let lenient = self.profile != SuiteProfile::Nightly;
+        let summary = SuiteSummary::new(self.profile_name(), common.seed, lenient, ran);
         let json = serde_json::to_string_pretty(&summary).expect("it becomes JSON");
-        check::write(common.folder.join("summary.json"), json.as_bytes())?;
-        check::write(common.folder.join("junit.xml"), summary.junit().as_bytes())?;
-        print(&if globals.output == Format::Json { json } else { summary.table() });
-        Ok(summary.exit())
+        check::write_file(common.folder.join("summary.json"), json.as_bytes())?;
+        check::write_file(common.folder.join("junit.xml"), summary.to_junit_xml().as_bytes())?;
+        print_stdout(&if globals.output == OutputFormat::Json { json } else { summary.to_table() });
+        Ok(summary.exit_code())
     }
 
     fn profile_name(&self) -> String {
@@ -100,39 +99,41 @@ impl TestAll {
         value.get_name().to_owned()
     }
 
-    fn common(&self, setup: Setup, quiet: bool) -> Result<Common, String> {
+    fn suite_context(&self, setup: HarnessSetup, quiet: bool) -> Result<SuiteContext, String> {
         let seed = self.seed.unwrap_or_else(|| match self.profile {
-            Profile::Ci | Profile::Cache | Profile::Lists => 1,
-            Profile::Nightly => rand::random::<u32>().into(),
+            SuiteProfile::Ci | SuiteProfile::Cache | SuiteProfile::Lists => 1,
+            SuiteProfile::Nightly => rand::random::<u32>().into(),
         });
-        let folder = folder(self.dir.as_deref(), &self.profile_name(), seed)?;
+        let folder = create_run_folder(self.dir.as_deref(), &self.profile_name(), seed)?;
         // On a loaded machine a phase may be nearly over when it begins.
-        let little = Minima { ok: 50, ok_per_function: 0, ok_per_phase: 0, ..Minima::default() };
+        let little = CoverageMinimums { ok: 50, ok_per_function: 0, ok_per_phase: 0, ..CoverageMinimums::default() };
         let minima = match self.profile {
-            Profile::Ci | Profile::Cache | Profile::Lists => Minima { ok_per_shard: 0, ..little },
-            Profile::Nightly => Minima::default(),
+            SuiteProfile::Ci | SuiteProfile::Cache | SuiteProfile::Lists => {
+                CoverageMinimums { ok_per_shard: 0, ..little }
+            }
+            SuiteProfile::Nightly => CoverageMinimums::default(),
         };
         if !quiet {
-            let kind = format!("{:?}", setup.kind).to_lowercase();
-            say(&format!("seed {seed}, nodes in {kind}, all in {}", folder.display()));
+            let kind = format!("{:?}", setup.environment).to_lowercase();
+            print_stderr(&format!("seed {seed}, nodes in {kind}, all in {}", folder.display()));
         }
-        Ok(Common { seed, setup, folder, minima })
+        Ok(SuiteContext { seed, setup, folder, minima })
     }
 }
 
-impl Common {
-    /// Runs a cell, as far as this machine can.
-    fn run(&self, cell: &Cell) -> Result<Ran, CommandError> {
+impl SuiteContext {
+    /// Skips what this machine cannot do.
+    fn run_scenario(&self, cell: &TestScenario) -> Result<ScenarioResult, JepsenError> {
         let watch = Stopwatch::start();
         let mut skipped = BTreeMap::new();
-        let mut able = Cell { nemeses: Vec::new(), ..cell.clone() };
+        let mut able = TestScenario { nemeses: Vec::new(), ..cell.clone() };
         for &nemesis in &cell.nemeses {
-            match self.setup.missing(nemesis) {
+            match self.setup.why_unsupported(nemesis) {
                 Some(why) => drop(skipped.insert(nemesis.name(), why)),
                 None => able.nemeses.push(nemesis),
             }
         }
-        let mut ran = Ran {
+        let mut ran = ScenarioResult {
             cell: cell.name(),
             verdict: "skipped",
             exit: Exit::Done as u8,
@@ -146,7 +147,7 @@ impl Common {
         };
         while !able.nemeses.is_empty() && ran.attempts < ATTEMPTS_MAX {
             ran.attempts += 1;
-            self.attempt(&able, &mut ran)?;
+            self.run_and_check_once(&able, &mut ran)?;
             if ran.exit != Exit::Undecided as u8 {
                 break;
             }
@@ -155,63 +156,62 @@ impl Common {
         Ok(ran)
     }
 
-    /// Runs a cell and checks it.
-    fn attempt(&self, cell: &Cell, ran: &mut Ran) -> Result<(), CommandError> {
-        let options = self.options(cell, &ran.cell, ran.attempts)?;
+    fn run_and_check_once(&self, cell: &TestScenario, ran: &mut ScenarioResult) -> Result<(), JepsenError> {
+        let options = self.run_options(cell, &ran.cell, ran.attempts)?;
         ran.folder = Some(options.folder.clone());
-        let outcome = match run_interruptibly(run::run(&options)) {
+        let outcome = match run_interruptibly(run::execute_run(&options)) {
             Ok(outcome) => outcome,
-            Err(error @ RunError::Interrupted(_)) => return Err(error.into()),
+            Err(error @ TestRunError::Interrupted(_)) => return Err(error.into()),
             Err(error) => {
                 (ran.verdict, ran.exit) = ("failed", Exit::Unexpected as u8);
                 ran.why = error.to_string();
                 return Ok(());
             }
         };
-        let (_, _, results) = check::check_folder(&options.folder)?;
-        let exit = check::exit(&results.verdict, &outcome);
+        let (_, _, results) = check::check_run_folder(&options.folder)?;
+        let exit = check::verdict_exit_code(&results.verdict, &outcome);
         ran.exit = exit as u8;
         let is_ill = matches!(exit, Exit::Unexpected | Exit::Unhealthy);
-        ran.verdict = if is_ill { "failed" } else { results.verdict.word() };
-        ran.why = why(&results.findings, &outcome);
+        ran.verdict = if is_ill { "failed" } else { results.verdict.as_str() };
+        ran.why = summarize_problems(&results.findings, &outcome);
         ran.ok = outcome.ok;
         ran.faults = outcome.faults.values().map(|tally| tally.bit).sum();
         Ok(())
     }
 
-    fn options(&self, cell: &Cell, name: &str, attempt: u32) -> Result<Options, CommandError> {
+    fn run_options(&self, cell: &TestScenario, name: &str, attempt: u32) -> Result<TestRunOptions, JepsenError> {
         let folder = match attempt {
             1 => self.folder.join(name),
             _ => self.folder.join(format!("{name}-{attempt}")),
         };
         let made = fs::create_dir(&folder);
-        made.map_err(|source| CommandError::Io { path: folder.clone(), source })?;
+        made.map_err(|source| JepsenError::Io { path: folder.clone(), source })?;
         let seed = self.seed.wrapping_add(u64::from(attempt) - 1);
-        Ok(Options {
+        Ok(TestRunOptions {
             protocol: cell.protocol,
             nemeses: cell.nemeses.clone(),
             shards: 4,
             concurrency: CONCURRENCY,
             time: cell.time,
-            commit_s: Some(300),
-            minima: self.minima.clone(),
-            ..Options::new(self.setup.clone(), cell.workload, seed, folder)
+            journal_commit_s: Some(300),
+            minimums: self.minima.clone(),
+            ..TestRunOptions::new(self.setup.clone(), cell.workload, seed, folder)
         })
     }
 }
 
 /// Returns why a run is not valid, or what stands out though it is.
-fn why(findings: &[Finding], outcome: &Outcome) -> String {
+fn summarize_problems(findings: &[CheckerFinding], outcome: &TestRunOutcome) -> String {
     let mut why = Vec::new();
     for finding in findings {
         match &finding.verdict {
-            Verdict::Valid => {}
-            Verdict::Unknown(text) => why.push(format!("{}: {text}", finding.checker)),
-            Verdict::Invalid(found) => why.push(format!("{}: {}", finding.checker, found.why)),
+            CheckerVerdict::Valid => {}
+            CheckerVerdict::Unknown(text) => why.push(format!("{}: {text}", finding.checker)),
+            CheckerVerdict::Invalid(found) => why.push(format!("{}: {}", finding.checker, found.why)),
         }
     }
     why.extend(outcome.ended.iter().chain(&outcome.panics).cloned());
-    if !outcome.served() {
+    if !outcome.all_nodes_recovered() {
         why.push("not every node served again".to_owned());
     }
     why.join("; ")
@@ -219,7 +219,7 @@ fn why(findings: &[Finding], outcome: &Outcome) -> String {
 
 /// How much is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Profile {
+enum SuiteProfile {
     /// Every workload and every fault once, within six minutes on two cores
     Ci,
     /// Eviction on nodes short of memory, within a minute
@@ -232,27 +232,27 @@ enum Profile {
 
 /// One run of a profile.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Cell {
-    workload: Workload,
-    protocol: Protocol,
-    nemeses: Vec<Nemesis>,
+struct TestScenario {
+    workload: WorkloadKind,
+    protocol: WorkloadProtocol,
+    nemeses: Vec<FaultKind>,
     time: Duration,
 }
 
-impl Cell {
-    fn new(workload: Workload, nemeses: &[Nemesis], seconds: u64) -> Self {
+impl TestScenario {
+    fn new(workload: WorkloadKind, nemeses: &[FaultKind], seconds: u64) -> Self {
         let (nemeses, time) = (nemeses.to_vec(), Duration::from_secs(seconds));
-        Self { workload, protocol: workload.protocol(), nemeses, time }
+        Self { workload, protocol: workload.default_protocol(), nemeses, time }
     }
 
     fn over_redis(self) -> Self {
-        Self { protocol: Protocol::Redis, ..self }
+        Self { protocol: WorkloadProtocol::Redis, ..self }
     }
 
-    /// Returns what it is called, which is a name for a folder, too.
+    /// Also used as the name of its folder.
     fn name(&self) -> String {
         let mut name = self.workload.name().to_owned();
-        if self.protocol == Protocol::Redis {
+        if self.protocol == WorkloadProtocol::Redis {
             name += "-redis";
         }
         for nemesis in &self.nemeses {
@@ -262,50 +262,48 @@ impl Cell {
     }
 }
 
-impl Profile {
-    fn cells(self) -> Vec<Cell> {
-        use Nemesis::{
-            BitFlip, ClockJump, ClockStrobe, DamagedLog, DiskFreeze, DiskFull, Kill, Membership,
-            OldDirectory, Partition, Pause, PowerCut, PowerCutAll, SlowSync, Snapshot, SyncError,
-            Transfer, Truncate,
+impl SuiteProfile {
+    fn scenarios(self) -> Vec<TestScenario> {
+        use FaultKind::{
+            BitFlip, ClockJump, ClockStrobe, DamagedLog, DiskFreeze, DiskFull, Kill, Membership, OldDirectory,
+            Partition, Pause, PowerCut, PowerCutAll, SlowSync, Snapshot, SyncError, Transfer, Truncate,
         };
         match self {
             // Long enough for each fault to have its turn, whatever the seed.
             Self::Ci => vec![
-                Cell::new(Workload::Register, &[Kill, Partition, Pause, Membership], 25),
-                Cell::new(Workload::Cas, &[Kill, Transfer], 12).over_redis(),
-                Cell::new(Workload::Ttl, &[Kill, Snapshot, ClockJump, ClockStrobe], 20),
+                TestScenario::new(WorkloadKind::Register, &[Kill, Partition, Pause, Membership], 25),
+                TestScenario::new(WorkloadKind::Cas, &[Kill, Transfer], 12).over_redis(),
+                TestScenario::new(WorkloadKind::Ttl, &[Kill, Snapshot, ClockJump, ClockStrobe], 20),
                 // Separate, because a node that refuses to start is not hit again.
-                Cell::new(Workload::Set, &[BitFlip], 6),
-                Cell::new(Workload::Counter, &[Truncate], 6),
-                Cell::new(Workload::Set, &[PowerCut, PowerCutAll], 10),
-                Cell::new(Workload::Bank, &[DiskFull, DiskFreeze, SyncError], 22),
-                Cell::new(Workload::Set, &[SlowSync, OldDirectory, DamagedLog], 22),
+                TestScenario::new(WorkloadKind::Set, &[BitFlip], 6),
+                TestScenario::new(WorkloadKind::Counter, &[Truncate], 6),
+                TestScenario::new(WorkloadKind::Set, &[PowerCut, PowerCutAll], 10),
+                TestScenario::new(WorkloadKind::Bank, &[DiskFull, DiskFreeze, SyncError], 22),
+                TestScenario::new(WorkloadKind::Set, &[SlowSync, OldDirectory, DamagedLog], 22),
             ],
             Self::Cache => vec![
-                Cell::new(Workload::Cache, &[Kill, Transfer], 10),
-                Cell::new(Workload::Cache, &[Partition, Snapshot], 10),
+                TestScenario::new(WorkloadKind::Cache, &[Kill, Transfer], 10),
+                TestScenario::new(WorkloadKind::Cache, &[Partition, Snapshot], 10),
             ],
             Self::Lists => vec![
-                Cell::new(Workload::Append, &[Kill, Partition, Pause], 25),
-                Cell::new(Workload::Queue, &[Kill, Partition, Pause], 25),
+                TestScenario::new(WorkloadKind::Append, &[Kill, Partition, Pause], 25),
+                TestScenario::new(WorkloadKind::Queue, &[Kill, Partition, Pause], 25),
             ],
             Self::Nightly => {
-                let under = |workload: &Workload| {
+                let under = |workload: &WorkloadKind| {
                     let workload = *workload;
-                    let each = Nemesis::value_variants().iter();
-                    let mut cells: Vec<_> =
-                        each.map(|nemesis| Cell::new(workload, &[*nemesis], 60)).collect();
-                    cells.push(Cell::new(workload, &[Kill, Partition, Pause], 60));
-                    if workload.protocol() == Protocol::Http
-                        && workload.unsupported(Protocol::Redis).is_none()
+                    let each = FaultKind::value_variants().iter();
+                    let mut cells: Vec<_> = each.map(|nemesis| TestScenario::new(workload, &[*nemesis], 60)).collect();
+                    cells.push(TestScenario::new(workload, &[Kill, Partition, Pause], 60));
+                    if workload.default_protocol() == WorkloadProtocol::Http
+                        && workload.why_unsupported(WorkloadProtocol::Redis).is_none()
                     {
-                        cells.push(Cell::new(workload, &[Kill, Partition, Pause], 60).over_redis());
+                        cells.push(TestScenario::new(workload, &[Kill, Partition, Pause], 60).over_redis());
                     }
-                    cells.push(Cell::new(workload, &[Membership, Kill, Partition], 90));
+                    cells.push(TestScenario::new(workload, &[Membership, Kill, Partition], 90));
                     cells
                 };
-                Workload::value_variants().iter().flat_map(under).collect()
+                WorkloadKind::value_variants().iter().flat_map(under).collect()
             }
         }
     }
@@ -313,7 +311,7 @@ impl Profile {
 
 /// The result of a cell.
 #[derive(Clone, Debug, Serialize)]
-struct Ran {
+struct ScenarioResult {
     cell: String,
     /// `valid`, `invalid` or `unknown`; `skipped`; `failed`: it did not come to its end.
     verdict: &'static str,
@@ -335,7 +333,7 @@ struct Ran {
 }
 
 #[derive(Clone, Debug, Serialize)]
-struct Summary {
+struct SuiteSummary {
     profile: String,
     seed: u64,
     /// The most severe verdict.
@@ -343,10 +341,10 @@ struct Summary {
     exit: u8,
     /// Faults that cannot be done on this machine, of all cells.
     skipped: BTreeMap<&'static str, String>,
-    cells: Vec<Ran>,
+    cells: Vec<ScenarioResult>,
 }
 
-/// A cell's exit codes with their names, most severe first.
+/// A scenario's exit codes with their names, most severe first.
 const BY_SEVERITY: [(Exit, &str); 5] = [
     (Exit::Violation, "invalid"),
     (Exit::Unexpected, "failed"),
@@ -355,9 +353,9 @@ const BY_SEVERITY: [(Exit, &str); 5] = [
     (Exit::Done, "valid"),
 ];
 
-impl Summary {
+impl SuiteSummary {
     /// Sums up. `lenient`: what cannot be done on this machine is named, and does not fail it.
-    fn of(profile: String, seed: u64, lenient: bool, cells: Vec<Ran>) -> Self {
+    fn new(profile: String, seed: u64, lenient: bool, cells: Vec<ScenarioResult>) -> Self {
         let mut skipped = BTreeMap::new();
         for cell in &cells {
             skipped.extend(cell.skipped.clone());
@@ -372,25 +370,21 @@ impl Summary {
         Self { profile, seed, verdict, exit: exit as u8, skipped, cells }
     }
 
-    fn exit(&self) -> Exit {
+    fn exit_code(&self) -> Exit {
         let found = BY_SEVERITY.iter().find(|(exit, _)| *exit as u8 == self.exit);
         found.map_or(Exit::Unexpected, |(exit, _)| *exit)
     }
 
-    fn table(&self) -> String {
+    fn to_table(&self) -> String {
         let width = self.cells.iter().map(|cell| cell.cell.len()).max().unwrap_or_default().max(4);
-        let mut text = format!(
-            "{:width$}  {:<8}  {:>8}  {:>6}  {:>5}  why",
-            "cell", "verdict", "ok", "faults", "time"
-        );
+        let mut text = format!("{:width$}  {:<8}  {:>8}  {:>6}  {:>5}  why", "cell", "verdict", "ok", "faults", "time");
         for cell in &self.cells {
-            let Ran { cell: name, verdict, ok, faults, seconds, .. } = cell;
+            let ScenarioResult { cell: name, verdict, ok, faults, seconds, .. } = cell;
             let mut why = cell.why.clone();
             if 1 < cell.attempts {
                 why = format!("run {} times; {why}", cell.attempts);
             }
-            let line =
-                format!("{name:width$}  {verdict:<8}  {ok:>8}  {faults:>6}  {seconds:>3} s  {why}");
+            let line = format!("{name:width$}  {verdict:<8}  {ok:>8}  {faults:>6}  {seconds:>3} s  {why}");
             write!(text, "\n{}", line.trim_end()).expect("text takes text");
         }
         let without: Vec<_> = self.skipped.keys().copied().collect();
@@ -402,10 +396,8 @@ impl Summary {
         text
     }
 
-    fn junit(&self) -> String {
-        let count = |verdicts: &[&str]| {
-            self.cells.iter().filter(|cell| verdicts.contains(&cell.verdict)).count()
-        };
+    fn to_junit_xml(&self) -> String {
+        let count = |verdicts: &[&str]| self.cells.iter().filter(|cell| verdicts.contains(&cell.verdict)).count();
         let mut text = format!(
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuite name=\"jepsen {}\" tests=\"{}\" \
              failures=\"{}\" skipped=\"{}\">\n",
@@ -417,12 +409,11 @@ impl Summary {
         for cell in &self.cells {
             let inner = match cell.verdict {
                 "valid" => String::new(),
-                "skipped" => format!("<skipped message=\"{}\"/>", escape(&cell.why)),
-                other => format!("<failure type=\"{other}\" message=\"{}\"/>", escape(&cell.why)),
+                "skipped" => format!("<skipped message=\"{}\"/>", escape_html(&cell.why)),
+                other => format!("<failure type=\"{other}\" message=\"{}\"/>", escape_html(&cell.why)),
             };
             let (name, seconds) = (&cell.cell, cell.seconds);
-            writeln!(text, "<testcase name=\"{name}\" time=\"{seconds}\">{inner}</testcase>")
-                .expect("text takes text");
+            writeln!(text, "<testcase name=\"{name}\" time=\"{seconds}\">{inner}</testcase>").expect("text takes text");
         }
         text + "</testsuite>\n"
     }
@@ -431,39 +422,39 @@ impl Summary {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nemesis::{Nemesis, Schedule};
-    use crate::workload::Workload;
+    use crate::nemesis::{FaultKind, FaultSchedule};
+    use crate::workload::WorkloadKind;
 
     #[test]
     fn profiles_run_every_workload_and_fault_long_enough() {
-        for profile in [Profile::Ci, Profile::Nightly] {
-            let cells = profile.cells();
-            for workload in Workload::value_variants() {
+        for profile in [SuiteProfile::Ci, SuiteProfile::Nightly] {
+            let cells = profile.scenarios();
+            for workload in WorkloadKind::value_variants() {
                 // These have profiles of their own.
-                let is_elsewhere = profile == Profile::Ci
-                    && matches!(workload, Workload::Cache | Workload::Append | Workload::Queue);
+                let is_elsewhere = profile == SuiteProfile::Ci
+                    && matches!(workload, WorkloadKind::Cache | WorkloadKind::Append | WorkloadKind::Queue);
                 let is_here = cells.iter().any(|cell| cell.workload == *workload);
                 assert!(is_here != is_elsewhere, "{workload:?}");
             }
-            for nemesis in Nemesis::value_variants() {
+            for nemesis in FaultKind::value_variants() {
                 assert!(cells.iter().any(|cell| cell.nemeses.contains(nemesis)), "{nemesis:?}");
             }
-            let mut names: Vec<_> = cells.iter().map(Cell::name).collect();
+            let mut names: Vec<_> = cells.iter().map(TestScenario::name).collect();
             names.sort_unstable();
             names.dedup();
             assert_eq!(names.len(), cells.len());
             for cell in &cells {
                 let ms = u64::try_from(cell.time.as_millis()).expect("a cell is short");
                 for seed in 0..200 {
-                    let kinds = Schedule::draw(&cell.nemeses, 3, 4, ms, seed).kinds();
+                    let kinds = FaultSchedule::generate(&cell.nemeses, 3, 4, ms, seed).fault_kinds();
                     assert_eq!(kinds.len(), cell.nemeses.len(), "{} with seed {seed}", cell.name());
                 }
             }
         }
     }
 
-    fn ran(verdict: &'static str, exit: Exit, skipped: &[&'static str]) -> Ran {
-        Ran {
+    fn scenario_result(verdict: &'static str, exit: Exit, skipped: &[&'static str]) -> ScenarioResult {
+        ScenarioResult {
             cell: "set-kill".to_owned(),
             verdict,
             exit: exit as u8,
@@ -478,12 +469,12 @@ mod tests {
     }
 
     #[test]
-    fn the_gravest_counts() {
-        let valid = || ran("valid", Exit::Done, &[]);
-        let unknown = || ran("unknown", Exit::Undecided, &[]);
-        let ill = || ran("failed", Exit::Unhealthy, &[]);
-        let failed = || ran("failed", Exit::Unexpected, &[]);
-        let invalid = || ran("invalid", Exit::Violation, &[]);
+    fn suite_exit_code_is_the_most_severe() {
+        let valid = || scenario_result("valid", Exit::Done, &[]);
+        let unknown = || scenario_result("unknown", Exit::Undecided, &[]);
+        let ill = || scenario_result("failed", Exit::Unhealthy, &[]);
+        let failed = || scenario_result("failed", Exit::Unexpected, &[]);
+        let invalid = || scenario_result("invalid", Exit::Violation, &[]);
         for (cells, exit, verdict) in [
             (vec![valid()], Exit::Done, "valid"),
             (vec![valid(), unknown()], Exit::Undecided, "unknown"),
@@ -491,24 +482,24 @@ mod tests {
             (vec![ill(), failed(), unknown()], Exit::Unexpected, "failed"),
             (vec![failed(), invalid(), valid()], Exit::Violation, "invalid"),
         ] {
-            let summary = Summary::of("ci".to_owned(), 1, true, cells);
-            assert_eq!((summary.exit(), summary.verdict), (exit, verdict), "{summary:?}");
+            let summary = SuiteSummary::new("ci".to_owned(), 1, true, cells);
+            assert_eq!((summary.exit_code(), summary.verdict), (exit, verdict), "{summary:?}");
         }
     }
 
     #[test]
     fn unsupported_faults_are_named_and_tolerated_only_in_ci() {
-        let skipped = || ran("skipped", Exit::Done, &["power-cut"]);
-        let cells = || vec![ran("valid", Exit::Done, &[]), skipped()];
-        let ci = Summary::of("ci".to_owned(), 1, true, cells());
-        assert_eq!(ci.exit(), Exit::Done);
-        let table = ci.table();
+        let skipped = || scenario_result("skipped", Exit::Done, &["power-cut"]);
+        let cells = || vec![scenario_result("valid", Exit::Done, &[]), skipped()];
+        let ci = SuiteSummary::new("ci".to_owned(), 1, true, cells());
+        assert_eq!(ci.exit_code(), Exit::Done);
+        let table = ci.to_table();
         assert!(table.ends_with("valid, without power-cut, which this machine cannot do (seed 1)"));
-        let nightly = Summary::of("nightly".to_owned(), 1, false, cells());
-        assert_eq!((nightly.exit(), nightly.verdict), (Exit::Undecided, "unknown"));
-        let nothing = Summary::of("ci".to_owned(), 1, true, vec![skipped()]);
-        assert_eq!(nothing.exit(), Exit::Undecided, "nothing was run");
-        let junit = ci.junit();
+        let nightly = SuiteSummary::new("nightly".to_owned(), 1, false, cells());
+        assert_eq!((nightly.exit_code(), nightly.verdict), (Exit::Undecided, "unknown"));
+        let nothing = SuiteSummary::new("ci".to_owned(), 1, true, vec![skipped()]);
+        assert_eq!(nothing.exit_code(), Exit::Undecided, "nothing was run");
+        let junit = ci.to_junit_xml();
         assert!(junit.contains("tests=\"2\" failures=\"0\" skipped=\"1\""), "{junit}");
         assert!(junit.contains("<skipped message=\"a &lt; b\"/>"), "{junit}");
     }

@@ -7,40 +7,38 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::system::ToolError;
-use super::{EnvError, cannot};
+use super::system::SystemToolError;
+use super::{TestEnvironmentError, env_error};
 
 /// Where distributions put the library, below `/usr`.
-const FOLDERS: [&str; 5] =
-    ["lib/x86_64-linux-gnu", "lib/aarch64-linux-gnu", "lib64", "lib", "local/lib"];
+const LIBRARY_DIRS: [&str; 5] = ["lib/x86_64-linux-gnu", "lib/aarch64-linux-gnu", "lib64", "lib", "local/lib"];
 /// The variant for programs with threads.
 const LIBRARY: &str = "libfaketimeMT.so.1";
 
-pub(crate) fn library() -> Result<PathBuf, ToolError> {
-    let files = FOLDERS.map(|folder| Path::new("/usr").join(folder).join("faketime").join(LIBRARY));
-    let missing = ToolError::Missing { name: "libfaketime", package: "faketime" };
+pub(crate) fn find_libfaketime() -> Result<PathBuf, SystemToolError> {
+    let files = LIBRARY_DIRS.map(|folder| Path::new("/usr").join(folder).join("faketime").join(LIBRARY));
+    let missing = SystemToolError::Missing { name: "libfaketime", package: "faketime" };
     files.into_iter().find(|file| file.is_file()).ok_or(missing)
 }
 
-/// A wall clock that can be set.
 #[derive(Debug)]
-pub struct Clock {
+pub struct FakeWallClock {
     library: PathBuf,
     file: PathBuf,
     /// The processes that have used it.
     pids: Vec<u32>,
 }
 
-impl Clock {
-    /// Makes one that is right, and keeps its offset in this file.
-    pub fn new(file: PathBuf) -> Result<Self, EnvError> {
-        let clock = Self { library: library()?, file, pids: Vec::new() };
-        clock.set(0)?;
+impl FakeWallClock {
+    /// Starts with no offset, which is kept in `file`.
+    pub fn new(file: PathBuf) -> Result<Self, TestEnvironmentError> {
+        let clock = Self { library: find_libfaketime()?, file, pids: Vec::new() };
+        clock.set_offset(0)?;
         Ok(clock)
     }
 
     /// Returns the variables that make a process use it.
-    pub fn environment(&self) -> [(&'static str, PathBuf); 5] {
+    pub fn env_vars(&self) -> [(&'static str, PathBuf); 5] {
         [
             ("LD_PRELOAD", self.library.clone()),
             ("FAKETIME_TIMESTAMP_FILE", self.file.clone()),
@@ -51,30 +49,28 @@ impl Clock {
     }
 
     /// Notes a process that uses it. If that is killed, the library leaves shared memory behind.
-    pub fn adopt(&mut self, pid: u32) {
+    pub fn register_process(&mut self, pid: u32) {
         self.pids.push(pid);
     }
 
-    /// Sets it so far ahead of the true time.
-    pub fn set(&self, offset_ms: i64) -> Result<(), EnvError> {
+    pub fn set_offset(&self, offset_ms: i64) -> Result<(), TestEnvironmentError> {
         // Renamed into place, so that no reading finds half a file.
         let next = self.file.with_extension("next");
-        let written =
-            fs::write(&next, offset(offset_ms)).and_then(|()| fs::rename(next, &self.file));
-        written
-            .map_err(|error| cannot(&format!("{} cannot be written", self.file.display()), error))
+        let written = fs::write(&next, format_offset(offset_ms)).and_then(|()| fs::rename(next, &self.file));
+        written.map_err(|error| env_error(&format!("{} cannot be written", self.file.display()), error))
     }
 
     /// Returns whether this process has the library loaded, and a program that reads the clock finds it so far ahead.
-    pub(crate) fn is_ahead_for(&self, pid: u32, offset_ms: i64) -> bool {
+    pub(crate) fn is_offset_in_effect(&self, pid: u32, offset_ms: i64) -> bool {
         let maps = fs::read_to_string(format!("/proc/{pid}/maps")).unwrap_or_default();
-        let readings = (date_ms(&[]), date_ms(&self.environment()), date_ms(&[]));
+        let readings =
+            (wall_clock_ms_with_env(&[]), wall_clock_ms_with_env(&self.env_vars()), wall_clock_ms_with_env(&[]));
         let (Some(before), Some(read), Some(after)) = readings else { return false };
         maps.contains(LIBRARY) && (before - 1..=after + 1).contains(&(read - offset_ms))
     }
 }
 
-impl Drop for Clock {
+impl Drop for FakeWallClock {
     fn drop(&mut self) {
         // A file that stays in the run's folder does no harm.
         drop(fs::remove_file(&self.file));
@@ -87,15 +83,14 @@ impl Drop for Clock {
 }
 
 /// Returns an offset as the library reads it: in seconds, with a sign.
-fn offset(ms: i64) -> String {
+fn format_offset(ms: i64) -> String {
     let sign = if ms < 0 { '-' } else { '+' };
     format!("{sign}{}.{:03}\n", ms.unsigned_abs() / 1_000, ms.unsigned_abs() % 1_000)
 }
 
 /// Returns the wall clock in Unix milliseconds, as a program with these variables reads it.
-fn date_ms(environment: &[(&str, PathBuf)]) -> Option<i64> {
-    let date =
-        Command::new("date").arg("+%s%3N").envs(environment.iter().cloned()).output().ok()?;
+fn wall_clock_ms_with_env(environment: &[(&str, PathBuf)]) -> Option<i64> {
+    let date = Command::new("date").arg("+%s%3N").envs(environment.iter().cloned()).output().ok()?;
     String::from_utf8_lossy(&date.stdout).trim().parse().ok()
 }
 
@@ -105,6 +100,6 @@ mod tests {
 
     #[test]
     fn offsets_below_a_second_keep_their_sign() {
-        assert_eq!([0, -128, 61_005].map(offset), ["+0.000\n", "-0.128\n", "+61.005\n"]);
+        assert_eq!([0, -128, 61_005].map(format_offset), ["+0.000\n", "-0.128\n", "+61.005\n"]);
     }
 }

@@ -16,123 +16,120 @@ use rand::rngs::StdRng;
 use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
 use serde::{Deserialize, Serialize};
 
-use crate::env::system::{FSFREEZE, HostChange, Ledger, MKFS, MOUNT, UMOUNT, run_blocking, text};
-use crate::env::{EnvError, cannot};
+use crate::env::system::{CleanupLedger, FSFREEZE, HostChange, MKFS, MOUNT, UMOUNT, path_to_str, run_blocking};
+use crate::env::{TestEnvironmentError, env_error};
 
-/// What a disk holds. The file is sparse.
+/// The image file is sparse.
 const IMAGE_BYTES: u64 = 1 << 30;
-/// What is compared before and after a cut, and where a batch of the log may begin.
+/// The unit compared across a power cut, and the alignment of log batches.
 const BLOCK_BYTES: usize = 4096;
 /// What the harness itself writes just before a cut and does not sync, in bytes.
 const CANARY_BYTES: usize = 128 << 10;
 /// The file that it writes that to, and the one that it fills a disk with.
-const CANARY: &str = "canary";
-const BALLAST: &str = "ballast";
+const CANARY_FILE: &str = "canary";
+const BALLAST_FILE: &str = "ballast";
 
 #[derive(Clone, Debug)]
-pub(crate) struct Disk {
-    /// Where it is mounted.
-    pub(crate) at: PathBuf,
+pub(crate) struct LoopDisk {
+    pub(crate) mount_point: PathBuf,
     image: PathBuf,
     /// Seconds between two commits of its journal; `None`: as the system does.
-    commit_s: Option<u32>,
+    journal_commit_s: Option<u32>,
 }
 
 /// What a power cut took.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Lost {
+pub(crate) struct PowerCutLoss {
     /// Bytes that the node had written and that are gone or as they were before.
     pub(crate) node_bytes: u64,
     /// The same of bytes that the harness wrote just before.
     pub(crate) canary_bytes: u64,
 }
 
-impl Disk {
+impl LoopDisk {
     /// Makes the file, the file system and the mount.
-    pub(crate) async fn make(
+    pub(crate) async fn create(
         folder: &Path,
         node: u32,
-        commit_s: Option<u32>,
-        ledger: &mut Ledger,
-    ) -> Result<Self, EnvError> {
-        let at = folder.join(format!("disk{node}"));
+        journal_commit_s: Option<u32>,
+        ledger: &mut CleanupLedger,
+    ) -> Result<Self, TestEnvironmentError> {
+        let mount_point = folder.join(format!("disk{node}"));
         let image = folder.join(format!("disk{node}.ext4"));
         let made = File::create_new(&image).and_then(|file| file.set_len(IMAGE_BYTES));
-        made.map_err(|error| cannot(&format!("{} cannot be made", image.display()), error))?;
-        fs::create_dir(&at)
-            .map_err(|error| cannot(&format!("{} cannot be made", at.display()), error))?;
-        MKFS.run(&["-q", "-F", "-m", "0", text(&image)]).await?;
+        made.map_err(|error| env_error(&format!("{} cannot be made", image.display()), error))?;
+        fs::create_dir(&mount_point)
+            .map_err(|error| env_error(&format!("{} cannot be made", mount_point.display()), error))?;
+        MKFS.run(&["-q", "-F", "-m", "0", path_to_str(&image)]).await?;
         ledger
-            .note(&HostChange::Mount { at: at.clone(), image: image.clone() })
-            .map_err(|error| cannot("the ledger cannot be written", error))?;
-        let disk = Self { at, image, commit_s };
+            .record(&HostChange::Mount { at: mount_point.clone(), image: image.clone() })
+            .map_err(|error| env_error("the ledger cannot be written", error))?;
+        let disk = Self { mount_point, image, journal_commit_s };
         disk.mount().await?;
         Ok(disk)
     }
 
-    async fn mount(&self) -> Result<(), EnvError> {
-        let commit = self.commit_s.map_or_else(String::new, |s| format!(",commit={s}"));
+    async fn mount(&self) -> Result<(), TestEnvironmentError> {
+        let commit = self.journal_commit_s.map_or_else(String::new, |s| format!(",commit={s}"));
         let options = format!("loop{commit}");
-        MOUNT.run(&["-o", &options, text(&self.image), text(&self.at)]).await?;
+        MOUNT.run(&["-o", &options, path_to_str(&self.image), path_to_str(&self.mount_point)]).await?;
         Ok(())
     }
 
-    pub(crate) fn remove(&self) -> io::Result<()> {
+    pub(crate) fn remove_image(&self) -> io::Result<()> {
         fs::remove_file(&self.image)?;
-        fs::remove_dir(&self.at)
+        fs::remove_dir(&self.mount_point)
     }
 
-    /// Writes a canary, which the next cut is to take.
+    /// Writes a canary that the next power cut should lose.
     pub(crate) fn write_canary(&self) -> io::Result<()> {
         // New contents each time, so a surviving old canary cannot pass for this one.
         let bytes = rand::random::<[u8; 8]>().repeat(CANARY_BYTES / 8);
-        File::create(self.at.join(CANARY))?.write_all(&bytes)
+        File::create(self.mount_point.join(CANARY_FILE))?.write_all(&bytes)
     }
 
     /// Cuts the power of a disk whose node was just killed, and switches it on again.
-    pub(crate) async fn cut(&self) -> Result<Lost, EnvError> {
-        let before = self.read().await;
-        let at = self.at.clone();
-        run_blocking(move || shut_down(&at))
+    pub(crate) async fn cut_power(&self) -> Result<PowerCutLoss, TestEnvironmentError> {
+        let before = self.hash_contents().await;
+        let at = self.mount_point.clone();
+        run_blocking(move || shut_down_ext4(&at))
             .await
-            .map_err(|error| cannot(&format!("{} is not shut down", self.at.display()), error))?;
-        UMOUNT.run(&[text(&self.at)]).await?;
+            .map_err(|error| env_error(&format!("{} is not shut down", self.mount_point.display()), error))?;
+        UMOUNT.run(&[path_to_str(&self.mount_point)]).await?;
         self.mount().await?;
-        Ok(before.lost_in(&self.read().await))
+        Ok(before.lost_compared_to(&self.hash_contents().await))
     }
 
-    async fn read(&self) -> Contents {
-        let at = self.at.clone();
-        run_blocking(move || Contents::read(&at)).await
+    async fn hash_contents(&self) -> DiskBlockHashes {
+        let at = self.mount_point.clone();
+        run_blocking(move || DiskBlockHashes::from_dir(&at)).await
     }
 
     /// Blocks all writeback, including data that is already buffered.
-    pub(crate) async fn freeze(&self) -> Result<(), EnvError> {
-        FSFREEZE.run(&["--freeze", text(&self.at)]).await?;
+    pub(crate) async fn freeze(&self) -> Result<(), TestEnvironmentError> {
+        FSFREEZE.run(&["--freeze", path_to_str(&self.mount_point)]).await?;
         Ok(())
     }
 
-    /// Lets everybody write again.
-    pub(crate) async fn thaw(&self) -> Result<(), EnvError> {
-        FSFREEZE.run(&["--unfreeze", text(&self.at)]).await?;
+    pub(crate) async fn thaw(&self) -> Result<(), TestEnvironmentError> {
+        FSFREEZE.run(&["--unfreeze", path_to_str(&self.mount_point)]).await?;
         Ok(())
     }
 
-    /// Fills it, and returns with how many bytes.
-    pub(crate) async fn fill(&self) -> Result<u64, EnvError> {
-        let path = self.at.join(BALLAST);
-        let filled = run_blocking(move || fill(&path)).await;
-        filled.map_err(|error| cannot(&format!("{} cannot be filled", self.at.display()), error))
+    /// Returns the bytes that it took.
+    pub(crate) async fn fill_up(&self) -> Result<u64, TestEnvironmentError> {
+        let path = self.mount_point.join(BALLAST_FILE);
+        let filled = run_blocking(move || fill_filesystem(&path)).await;
+        filled.map_err(|error| env_error(&format!("{} cannot be filled", self.mount_point.display()), error))
     }
 
-    /// Makes room again.
-    pub(crate) fn clear(&self) -> io::Result<()> {
-        fs::remove_file(self.at.join(BALLAST))
+    pub(crate) fn remove_ballast(&self) -> io::Result<()> {
+        fs::remove_file(self.mount_point.join(BALLAST_FILE))
     }
 }
 
-/// Takes space until there is none.
-fn fill(path: &Path) -> io::Result<u64> {
+/// Allocates space until the disk is full.
+fn fill_filesystem(path: &Path) -> io::Result<u64> {
     let file = File::create(path)?;
     let (mut filled, mut step) = (0, IMAGE_BYTES);
     while BLOCK_BYTES as u64 <= step {
@@ -146,13 +143,12 @@ fn fill(path: &Path) -> io::Result<u64> {
     Ok(filled)
 }
 
-/// What files hold: a hash of each block.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Contents(BTreeMap<PathBuf, Vec<u64>>);
+struct DiskBlockHashes(BTreeMap<PathBuf, Vec<u64>>);
 
-impl Contents {
+impl DiskBlockHashes {
     /// Reads all files. One that cannot be read counts as empty.
-    fn read(root: &Path) -> Self {
+    fn from_dir(root: &Path) -> Self {
         let (mut files, mut folders) = (BTreeMap::new(), vec![root.to_owned()]);
         while let Some(folder) = folders.pop() {
             for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
@@ -160,7 +156,7 @@ impl Contents {
                 if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                     folders.push(path);
                 } else {
-                    let blocks = blocks(&path).unwrap_or_default();
+                    let blocks = hash_file_blocks(&path).unwrap_or_default();
                     files.insert(path, blocks);
                 }
             }
@@ -168,14 +164,13 @@ impl Contents {
         Self(files)
     }
 
-    /// Returns what is not as it was.
-    fn lost_in(&self, after: &Self) -> Lost {
-        let mut lost = Lost::default();
+    fn lost_compared_to(&self, after: &Self) -> PowerCutLoss {
+        let mut lost = PowerCutLoss::default();
         for (path, before) in &self.0 {
             let now = after.0.get(path).map_or(&[][..], Vec::as_slice);
             let gone = before.iter().enumerate().filter(|(i, hash)| now.get(*i) != Some(*hash));
             let bytes = (gone.count() * BLOCK_BYTES) as u64;
-            if path.ends_with(CANARY) {
+            if path.ends_with(CANARY_FILE) {
                 lost.canary_bytes += bytes;
             } else {
                 lost.node_bytes += bytes;
@@ -185,7 +180,7 @@ impl Contents {
     }
 }
 
-fn blocks(path: &Path) -> io::Result<Vec<u64>> {
+fn hash_file_blocks(path: &Path) -> io::Result<Vec<u64>> {
     let mut file = File::open(path)?;
     let (mut hashes, mut block) = (Vec::new(), vec![0; BLOCK_BYTES]);
     loop {
@@ -205,34 +200,33 @@ fn blocks(path: &Path) -> io::Result<Vec<u64>> {
     }
 }
 
-/// `EXT4_IOC_SHUTDOWN`: `_IOR('X', 125, __u32)`.
-const SHUTDOWN: Opcode = opcode::read::<u32>(b'X', 125);
+/// `_IOR('X', 125, __u32)`.
+const EXT4_IOC_SHUTDOWN: Opcode = opcode::read::<u32>(b'X', 125);
 /// `EXT4_GOING_FLAGS_NOLOGFLUSH`: not even the journal is written.
 const NO_LOG_FLUSH: u32 = 2;
 
-/// Makes the ext4 file system that is mounted at `at` lose all that it has not on disk.
-pub(super) fn shut_down(at: &Path) -> io::Result<()> {
+/// Makes the ext4 file system mounted at `at` lose all unsynced data.
+pub(super) fn shut_down_ext4(at: &Path) -> io::Result<()> {
     let folder = File::open(at)?;
     #[expect(unsafe_code, reason = "a system call that takes a number by its address")]
     // SAFETY: the call reads a `u32` behind the pointer that it is given, which `Setter` points at
     // the value that it holds, and keeps no pointer.
     unsafe {
-        ioctl(&folder, Setter::<SHUTDOWN, u32>::new(NO_LOG_FLUSH))?;
+        ioctl(&folder, Setter::<EXT4_IOC_SHUTDOWN, u32>::new(NO_LOG_FLUSH))?;
     }
     Ok(())
 }
 
-/// What each begins with, and how long that which says what it is takes.
-const MAGIC: &[u8; 7] = b"sfwal\r\n";
-const HEADER_BYTES: u64 = 88;
+const BATCH_MAGIC: &[u8; 7] = b"sfwal\r\n";
+const BATCH_HEADER_BYTES: u64 = 88;
 /// Where the header says the batch's number, and how long its payload is.
-const SEQUENCE: std::ops::Range<usize> = 48..56;
-const LENGTH: std::ops::Range<usize> = 76..80;
+const SEQUENCE_FIELD: std::ops::Range<usize> = 48..56;
+const LENGTH_FIELD: std::ops::Range<usize> = 76..80;
 
 /// What is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Part {
+pub(crate) enum CorruptionTarget {
     /// The header of a batch in the middle of the log.
     Header,
     /// The payload of one.
@@ -245,13 +239,13 @@ pub(crate) enum Part {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum How {
+pub(crate) enum CorruptionMethod {
     Flip,
     Truncate,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Damage {
+pub(crate) struct CorruptionRecord {
     /// The file, within the node's directory.
     pub(crate) file: PathBuf,
     /// From which byte on.
@@ -260,9 +254,8 @@ pub(crate) struct Damage {
     pub(crate) bytes: u64,
 }
 
-/// A batch of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Batch {
+struct WalBatchLocation {
     sequence: u64,
     file: PathBuf,
     offset: u64,
@@ -278,19 +271,19 @@ struct Batch {
 /// ```
 ///
 /// Damages what the node has in this directory. `None`: it has nothing of that sort.
-pub(crate) fn damage(
+pub(crate) fn corrupt_data_dir(
     data: &Path,
-    part: Part,
-    how: How,
+    part: CorruptionTarget,
+    how: CorruptionMethod,
     random: &mut StdRng,
-) -> io::Result<Option<Damage>> {
-    let Some((file, range)) = target(data, part, random)? else { return Ok(None) };
+) -> io::Result<Option<CorruptionRecord>> {
+    let Some((file, range)) = corruption_range(data, part, random)? else { return Ok(None) };
     if range.is_empty() {
         return Ok(None);
     }
     let mut open = File::options().read(true).write(true).open(&file)?;
     let (offset, bytes) = match how {
-        How::Flip => {
+        CorruptionMethod::Flip => {
             let offset = random.random_range(range);
             let mut byte = [0];
             open.seek(SeekFrom::Start(offset))?;
@@ -300,7 +293,7 @@ pub(crate) fn damage(
             open.write_all(&byte)?;
             (offset, 1)
         }
-        How::Truncate => {
+        CorruptionMethod::Truncate => {
             let offset = range.start + (range.end - range.start) / 2;
             let length = open.metadata()?.len();
             open.set_len(offset)?;
@@ -309,52 +302,54 @@ pub(crate) fn damage(
     };
     open.sync_all()?;
     let file = file.strip_prefix(data).map(Path::to_owned).unwrap_or(file);
-    Ok(Some(Damage { file, offset, bytes }))
+    Ok(Some(CorruptionRecord { file, offset, bytes }))
 }
 
 /// Returns a file, and the bytes of it to choose from.
-fn target(
+fn corruption_range(
     data: &Path,
-    part: Part,
+    part: CorruptionTarget,
     random: &mut StdRng,
 ) -> io::Result<Option<(PathBuf, std::ops::Range<u64>)>> {
-    if part == Part::Snapshot {
+    if part == CorruptionTarget::Snapshot {
         let Some(newest) = newest_snapshot(&data.join("snapshots"))? else { return Ok(None) };
         let length = newest.metadata()?.len();
         return Ok(Some((newest, 0..length)));
     }
-    let mut batches = batches(&data.join("log"))?;
+    let mut batches = find_wal_batches(&data.join("log"))?;
     batches.retain(|batch| 0 < batch.payload_bytes);
     // The first is the segment header, which identifies the file.
     let middle = 1..batches.len().saturating_sub(1);
     let chosen = match part {
-        Part::Tail => batches.pop(),
-        Part::Header | Part::Middle | Part::Snapshot if middle.is_empty() => None,
-        Part::Header | Part::Middle | Part::Snapshot => {
+        CorruptionTarget::Tail => batches.pop(),
+        CorruptionTarget::Header | CorruptionTarget::Middle | CorruptionTarget::Snapshot if middle.is_empty() => None,
+        CorruptionTarget::Header | CorruptionTarget::Middle | CorruptionTarget::Snapshot => {
             Some(batches.swap_remove(random.random_range(middle)))
         }
     };
     Ok(chosen.map(|batch| {
-        let payload = batch.offset + HEADER_BYTES;
+        let payload = batch.offset + BATCH_HEADER_BYTES;
         let range = match part {
-            Part::Header => batch.offset..payload,
-            Part::Middle | Part::Tail | Part::Snapshot => payload..payload + batch.payload_bytes,
+            CorruptionTarget::Header => batch.offset..payload,
+            CorruptionTarget::Middle | CorruptionTarget::Tail | CorruptionTarget::Snapshot => {
+                payload..payload + batch.payload_bytes
+            }
         };
         (batch.file, range)
     }))
 }
 
 /// Returns all that looks like a batch, in the order in which they were written.
-fn batches(log: &Path) -> io::Result<Vec<Batch>> {
+fn find_wal_batches(log: &Path) -> io::Result<Vec<WalBatchLocation>> {
     let mut batches = Vec::new();
     for entry in fs::read_dir(log)? {
         let file = entry?.path();
         let bytes = fs::read(&file)?;
         for (number, block) in bytes.chunks_exact(BLOCK_BYTES).enumerate() {
-            if block.starts_with(MAGIC) {
-                let sequence = block[SEQUENCE].try_into().expect("it has eight bytes");
-                let length = block[LENGTH].try_into().expect("it has four bytes");
-                batches.push(Batch {
+            if block.starts_with(BATCH_MAGIC) {
+                let sequence = block[SEQUENCE_FIELD].try_into().expect("it has eight bytes");
+                let length = block[LENGTH_FIELD].try_into().expect("it has four bytes");
+                batches.push(WalBatchLocation {
                     sequence: u64::from_le_bytes(sequence),
                     file: file.clone(),
                     offset: (number * BLOCK_BYTES) as u64,
@@ -390,15 +385,15 @@ mod tests {
     #[test]
     fn lost_bytes_are_counted() {
         let file = |name: &str, blocks: &[u64]| (PathBuf::from(name), blocks.to_vec());
-        let before = Contents([file("a", &[1, 2, 3]), file("x/canary", &[4, 5])].into());
-        let after = Contents([file("a", &[1, 9]), file("b", &[7])].into());
-        let lost = Lost { node_bytes: 2 * 4096, canary_bytes: 2 * 4096 };
-        assert_eq!(before.lost_in(&after), lost);
-        assert_eq!(before.lost_in(&before), Lost::default());
+        let before = DiskBlockHashes([file("a", &[1, 2, 3]), file("x/canary", &[4, 5])].into());
+        let after = DiskBlockHashes([file("a", &[1, 9]), file("b", &[7])].into());
+        let lost = PowerCutLoss { node_bytes: 2 * 4096, canary_bytes: 2 * 4096 };
+        assert_eq!(before.lost_compared_to(&after), lost);
+        assert_eq!(before.lost_compared_to(&before), PowerCutLoss::default());
     }
 
     /// A directory with one segment: a head, three batches and an empty one.
-    fn directory() -> tempfile::TempDir {
+    fn sample_data_dir() -> tempfile::TempDir {
         let root = tempfile::tempdir().expect("a temporary directory");
         let (log, shelf) = (root.path().join("log"), root.path().join("snapshots/1/7"));
         fs::create_dir_all(&log).expect("a directory");
@@ -406,24 +401,24 @@ mod tests {
         let mut bytes = vec![0; 8 * BLOCK_BYTES];
         for (i, length) in [(0_u8, 50_u32), (1, 60), (2, 5000), (4, 70), (5, 0)] {
             let block = &mut bytes[usize::from(i) * BLOCK_BYTES..];
-            block[..7].copy_from_slice(MAGIC);
-            block[SEQUENCE].copy_from_slice(&u64::from(i).to_le_bytes());
-            block[LENGTH].copy_from_slice(&length.to_le_bytes());
+            block[..7].copy_from_slice(BATCH_MAGIC);
+            block[SEQUENCE_FIELD].copy_from_slice(&u64::from(i).to_le_bytes());
+            block[LENGTH_FIELD].copy_from_slice(&length.to_le_bytes());
         }
         fs::write(log.join("1.log"), bytes).expect("a file");
         fs::write(shelf.join("db"), [7; 100]).expect("a file");
         root
     }
 
-    /// Returns where it hit, and what of the file is not as it was.
-    fn hit(part: Part, how: How, seed: u64) -> (Damage, Vec<usize>) {
-        let root = directory();
+    /// Returns the corruption, and the offsets that changed.
+    fn corrupt_and_diff(part: CorruptionTarget, how: CorruptionMethod, seed: u64) -> (CorruptionRecord, Vec<usize>) {
+        let root = sample_data_dir();
         let files = [root.path().join("log/1.log"), root.path().join("snapshots/1/7/db")];
         let before = files.clone().map(|file| fs::read(file).expect("it is there"));
         let mut random = StdRng::seed_from_u64(seed);
-        let done = damage(root.path(), part, how, &mut random).expect("it can be written");
+        let done = corrupt_data_dir(root.path(), part, how, &mut random).expect("it can be written");
         let done = done.expect("there is something");
-        let i = usize::from(part == Part::Snapshot);
+        let i = usize::from(part == CorruptionTarget::Snapshot);
         assert_eq!(root.path().join(&done.file), files[i]);
         let after = files.map(|file| fs::read(file).expect("it is there"));
         assert_eq!(before[1 - i], after[1 - i]);
@@ -433,43 +428,44 @@ mod tests {
 
     #[test]
     fn one_bit_flips_in_the_chosen_part() {
-        let blocks =
-            |from: usize, bytes: usize| from * BLOCK_BYTES + 88..from * BLOCK_BYTES + 88 + bytes;
+        let blocks = |from: usize, bytes: usize| from * BLOCK_BYTES + 88..from * BLOCK_BYTES + 88 + bytes;
         for seed in 0..50 {
             let at = |part| {
-                let (done, differs) = hit(part, How::Flip, seed);
+                let (done, differs) = corrupt_and_diff(part, CorruptionMethod::Flip, seed);
                 assert_eq!((differs.len(), done.bytes), (1, 1), "{seed}");
                 assert_eq!(differs[0] as u64, done.offset, "{seed}");
                 differs[0]
             };
-            let header = at(Part::Header);
-            assert!(
-                [1, 2].contains(&(header / BLOCK_BYTES)) && header % BLOCK_BYTES < 88,
-                "{seed}"
-            );
-            let middle = at(Part::Middle);
+            let header = at(CorruptionTarget::Header);
+            assert!([1, 2].contains(&(header / BLOCK_BYTES)) && header % BLOCK_BYTES < 88, "{seed}");
+            let middle = at(CorruptionTarget::Middle);
             assert!(blocks(1, 60).contains(&middle) || blocks(2, 5000).contains(&middle), "{seed}");
-            assert!(blocks(4, 70).contains(&at(Part::Tail)), "{seed}");
-            assert!(at(Part::Snapshot) < 100, "{seed}");
+            assert!(blocks(4, 70).contains(&at(CorruptionTarget::Tail)), "{seed}");
+            assert!(at(CorruptionTarget::Snapshot) < 100, "{seed}");
         }
     }
 
     #[test]
-    fn a_file_ends_in_the_part_that_is_meant() {
-        let (done, differs) = hit(Part::Tail, How::Truncate, 1);
+    fn truncation_cuts_the_file_in_the_chosen_part() {
+        let (done, differs) = corrupt_and_diff(CorruptionTarget::Tail, CorruptionMethod::Truncate, 1);
         let offset = 4 * BLOCK_BYTES + 88 + 35;
         assert_eq!((done.offset, differs.first()), (offset as u64, Some(&offset)));
         assert_eq!(done.bytes, (8 * BLOCK_BYTES - offset) as u64);
-        assert_eq!(hit(Part::Snapshot, How::Truncate, 1).1, (50..100).collect::<Vec<_>>());
+        assert_eq!(
+            corrupt_and_diff(CorruptionTarget::Snapshot, CorruptionMethod::Truncate, 1).1,
+            (50..100).collect::<Vec<_>>()
+        );
     }
 
     #[test]
-    fn where_there_is_nothing_nothing_is_done() {
+    fn corrupting_an_empty_directory_does_nothing() {
         let root = tempfile::tempdir().expect("a temporary directory");
         fs::create_dir(root.path().join("log")).expect("a directory");
         let mut random = StdRng::seed_from_u64(1);
-        for part in [Part::Header, Part::Middle, Part::Tail, Part::Snapshot] {
-            let done = damage(root.path(), part, How::Flip, &mut random).expect("it is read");
+        for part in
+            [CorruptionTarget::Header, CorruptionTarget::Middle, CorruptionTarget::Tail, CorruptionTarget::Snapshot]
+        {
+            let done = corrupt_data_dir(root.path(), part, CorruptionMethod::Flip, &mut random).expect("it is read");
             assert_eq!(done, None);
         }
     }

@@ -19,10 +19,10 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use steadfast_cli::launch::{RedisPorts, free_ports};
+use steadfast_cli::launch::{RedisPorts, find_free_port_range};
 use tokio::net::TcpListener;
 
-use crate::workload::Protocol;
+use crate::workload::WorkloadProtocol;
 
 pub(crate) mod clock;
 pub(crate) mod disk;
@@ -31,27 +31,26 @@ pub(crate) mod node;
 pub(crate) mod process;
 pub(crate) mod system;
 
-use clock::Clock;
-use disk::Disk;
-use network::{Bridge, Proxies};
-use node::{Node, Place};
-use process::Process;
+use clock::FakeWallClock;
+use disk::LoopDisk;
+use network::{NamespaceBridge, ProxyNetwork};
+use node::{TestNodeConfig, TestNodeProcess};
+use process::ProcessIdentity;
 use system::{
-    HostChange, IP, LEDGERS, LOSETUP, Ledger, MKFS, MOUNT, NSENTER, TC, Tool, ToolError, UMOUNT,
+    CleanupLedger, HostChange, IP, LEDGER_DIR, LOSETUP, MKFS, MOUNT, NSENTER, SystemTool, SystemToolError, TC, UMOUNT,
 };
 
 /// The ports of a node that has an address of its own.
 const HTTP_PORT: u16 = 7301;
 const PEER_PORT: u16 = 7401;
 /// The offset from the HTTP port to the Redis ports, the same on all nodes.
-const REDIS_DISTANCE: u16 = 200;
-const REDIS_CLUSTER_DISTANCE: u16 = 300;
-/// What an environment with namespaces cannot do without.
-pub(crate) const NEEDED: [Tool; 7] = [IP, TC, NSENTER, MKFS, MOUNT, UMOUNT, LOSETUP];
+const REDIS_PORT_OFFSET: u16 = 200;
+const REDIS_CLUSTER_PORT_OFFSET: u16 = 300;
+pub(crate) const NETNS_REQUIRED_TOOLS: [SystemTool; 7] = [IP, TC, NSENTER, MKFS, MOUNT, UMOUNT, LOSETUP];
 
 /// Where nodes live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Kind {
+pub(crate) enum EnvironmentKind {
     /// Separate network namespaces and disks. Requires root.
     Netns,
     /// Loopback and plain directories.
@@ -60,220 +59,215 @@ pub(crate) enum Kind {
 
 /// One direction between two machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
-pub(crate) struct Link {
+pub(crate) struct DirectedLink {
     pub(crate) from: u32,
     pub(crate) to: u32,
 }
 
-/// The environment to create.
 #[derive(Clone, Debug)]
-pub(crate) struct Plan {
-    pub(crate) kind: Kind,
+pub(crate) struct EnvironmentSpec {
+    pub(crate) kind: EnvironmentKind,
     pub(crate) nodes: u32,
     /// The run's folder, absolute.
     pub(crate) folder: PathBuf,
     pub(crate) program: PathBuf,
     pub(crate) environment: Vec<(String, String)>,
     /// Seconds between two commits of a disk's journal; `None`: as the system does.
-    pub(crate) commit_s: Option<u32>,
-    pub(crate) protocol: Protocol,
+    pub(crate) journal_commit_s: Option<u32>,
+    pub(crate) protocol: WorkloadProtocol,
 }
 
-/// Why an environment could not be made or changed.
 #[derive(Debug, thiserror::Error)]
-pub enum EnvError {
+pub enum TestEnvironmentError {
     #[error(transparent)]
-    Tool(#[from] ToolError),
+    Tool(#[from] SystemToolError),
     #[error("{0}")]
     Other(String),
 }
 
-impl EnvError {
+impl TestEnvironmentError {
     pub(crate) fn new(what: &str) -> Self {
         Self::Other(what.to_owned())
     }
 }
 
-/// Returns an error that says what could not be done, and why.
-pub(crate) fn cannot(what: &str, why: impl std::fmt::Display) -> EnvError {
-    EnvError::Other(format!("{what}: {why}"))
+pub(crate) fn env_error(what: &str, why: impl std::fmt::Display) -> TestEnvironmentError {
+    TestEnvironmentError::Other(format!("{what}: {why}"))
 }
 
-/// The nodes with their network and disks.
 #[derive(Debug)]
-pub(crate) struct Env {
+pub(crate) struct TestEnvironment {
     /// The nodes, by id from 1.
-    pub(crate) nodes: Vec<Node>,
+    pub(crate) nodes: Vec<TestNodeProcess>,
     /// Their disks, if they have some.
-    pub(crate) disks: Vec<Disk>,
-    network: Network,
-    ledger: Option<Ledger>,
+    pub(crate) disks: Vec<LoopDisk>,
+    network: NetworkBackend,
+    ledger: Option<CleanupLedger>,
 }
 
 #[derive(Debug)]
-enum Network {
-    Bridge(Bridge),
-    Proxies(Proxies),
+enum NetworkBackend {
+    Bridge(NamespaceBridge),
+    Proxies(ProxyNetwork),
 }
 
-/// Cleans up after earlier runs and returns their names.
-pub(crate) fn heal() -> Result<Vec<String>, EnvError> {
-    let (healed, left) = system::heal(Path::new(LEDGERS));
-    if left.is_empty() { Ok(healed) } else { Err(stays(&left)) }
+/// Returns their names.
+pub(crate) fn clean_up_earlier_runs() -> Result<Vec<String>, TestEnvironmentError> {
+    let (healed, left) = system::undo_dead_runs(Path::new(LEDGER_DIR));
+    if left.is_empty() { Ok(healed) } else { Err(leftovers_error(&left)) }
 }
 
-impl Env {
+impl TestEnvironment {
     /// Creates the network and disks. The nodes do not run yet.
-    pub(crate) async fn make(plan: &Plan) -> Result<Self, EnvError> {
+    pub(crate) async fn create(plan: &EnvironmentSpec) -> Result<Self, TestEnvironmentError> {
         match plan.kind {
-            Kind::Netns => Self::make_netns(plan).await,
-            Kind::Local => Self::make_local(plan).await,
+            EnvironmentKind::Netns => Self::create_with_namespaces(plan).await,
+            EnvironmentKind::Local => Self::create_on_loopback(plan).await,
         }
     }
 
-    async fn make_netns(plan: &Plan) -> Result<Self, EnvError> {
-        for tool in NEEDED {
-            tool.path()?;
+    async fn create_with_namespaces(plan: &EnvironmentSpec) -> Result<Self, TestEnvironmentError> {
+        for tool in NETNS_REQUIRED_TOOLS {
+            tool.find_path()?;
         }
         // Unique among live runs, and short enough for interface names.
         let name = format!("sj{:x}", std::process::id());
-        let mut ledger = Ledger::begin(Path::new(LEDGERS), &name)
-            .map_err(|error| cannot(&format!("{LEDGERS} cannot be written"), error))?;
-        match Self::prepare_node(plan, &name, &mut ledger).await {
+        let mut ledger = CleanupLedger::create(Path::new(LEDGER_DIR), &name)
+            .map_err(|error| env_error(&format!("{LEDGER_DIR} cannot be written"), error))?;
+        match Self::create_namespace_resources(plan, &name, &mut ledger).await {
             Ok((network, disks, nodes)) => Ok(Self { nodes, disks, network, ledger: Some(ledger) }),
-            Err(error) => match ledger.undo() {
+            Err(error) => match ledger.undo_all() {
                 left if left.is_empty() => Err(error),
-                left => Err(cannot(&error.to_string(), stays(&left))),
+                left => Err(env_error(&error.to_string(), leftovers_error(&left))),
             },
         }
     }
 
-    async fn prepare_node(
-        plan: &Plan,
+    async fn create_namespace_resources(
+        plan: &EnvironmentSpec,
         name: &str,
-        ledger: &mut Ledger,
-    ) -> Result<(Network, Vec<Disk>, Vec<Node>), EnvError> {
-        let bridge = Bridge::make(name, plan.nodes, ledger).await?;
+        ledger: &mut CleanupLedger,
+    ) -> Result<(NetworkBackend, Vec<LoopDisk>, Vec<TestNodeProcess>), TestEnvironmentError> {
+        let bridge = NamespaceBridge::create(name, plan.nodes, ledger).await?;
         let (mut disks, mut nodes) = (Vec::new(), Vec::new());
         for id in 1..=plan.nodes {
-            let disk = Disk::make(&plan.folder, id, plan.commit_s, ledger).await?;
-            let address = bridge.address(id);
-            let space = format!("--net=/run/netns/{}", bridge.namespace(id));
-            nodes.push(Node::new(
-                Place {
+            let disk = LoopDisk::create(&plan.folder, id, plan.journal_commit_s, ledger).await?;
+            let address = bridge.node_address(id);
+            let space = format!("--net=/run/netns/{}", bridge.namespace_name(id));
+            nodes.push(TestNodeProcess::new(
+                TestNodeConfig {
                     id,
                     http: (address, HTTP_PORT).into(),
                     peer: (address, PEER_PORT).into(),
                     advertise_peer: (address, PEER_PORT).into(),
-                    redis: plan.redis((address, HTTP_PORT).into()),
-                    data: disk.at.join("data"),
-                    prefix: vec![NSENTER.path()?.into(), space.into()],
+                    redis: plan.redis_ports_for((address, HTTP_PORT).into()),
+                    data: disk.mount_point.join("data"),
+                    command_prefix: vec![NSENTER.find_path()?.into(), space.into()],
                     program: plan.program.clone(),
                     environment: plan.environment.clone(),
                 },
-                plan.log(id),
+                plan.log_path(id),
             ));
             disks.push(disk);
         }
-        Ok((Network::Bridge(bridge), disks, nodes))
+        Ok((NetworkBackend::Bridge(bridge), disks, nodes))
     }
 
-    async fn make_local(plan: &Plan) -> Result<Self, EnvError> {
-        let mut proxies = Proxies::default();
+    async fn create_on_loopback(plan: &EnvironmentSpec) -> Result<Self, TestEnvironmentError> {
+        let mut proxies = ProxyNetwork::default();
         let mut nodes = Vec::new();
-        let ip = loopback(std::process::id()).into();
+        let ip = loopback_address_for_run(std::process::id()).into();
         for id in 1..=plan.nodes {
-            let first = free_ports(ip, 3).map_err(|error| EnvError::Other(error.to_string()))?;
+            let first = find_free_port_range(ip, 3).map_err(|error| TestEnvironmentError::Other(error.to_string()))?;
             let [http, peer, advertise_peer] = [0, 1, 2].map(|n| SocketAddr::new(ip, first + n));
             let proxy = TcpListener::bind(advertise_peer).await;
-            let proxy = proxy.map_err(|error| cannot("a proxy cannot listen", error))?;
-            proxies.add(proxy, id, peer);
-            nodes.push(Node::new(
-                Place {
+            let proxy = proxy.map_err(|error| env_error("a proxy cannot listen", error))?;
+            proxies.add_proxy(proxy, id, peer);
+            nodes.push(TestNodeProcess::new(
+                TestNodeConfig {
                     id,
                     http,
                     peer,
                     advertise_peer,
-                    redis: plan.redis(http),
+                    redis: plan.redis_ports_for(http),
                     data: plan.folder.join(format!("n{id}")),
-                    prefix: Vec::new(),
+                    command_prefix: Vec::new(),
                     program: plan.program.clone(),
                     environment: plan.environment.clone(),
                 },
-                plan.log(id),
+                plan.log_path(id),
             ));
         }
-        Ok(Self { nodes, disks: Vec::new(), network: Network::Proxies(proxies), ledger: None })
+        Ok(Self { nodes, disks: Vec::new(), network: NetworkBackend::Proxies(proxies), ledger: None })
     }
 
     /// Gives each node a wall clock of its own, from its next start on.
-    pub(crate) fn add_clocks(&mut self) -> Result<(), EnvError> {
+    pub(crate) fn enable_fake_clocks(&mut self) -> Result<(), TestEnvironmentError> {
         for node in &mut self.nodes {
-            node.clock = Some(Clock::new(node.server.log().with_extension("clock"))?);
+            node.clock = Some(FakeWallClock::new(node.server.log().with_extension("clock"))?);
         }
         Ok(())
     }
 
     /// Records a node's machine: proxies identify senders by node id.
-    pub(crate) fn set_machine(&self, node: u32, machine: u32) {
-        if let Network::Proxies(proxies) = &self.network {
-            proxies.set_machine(node, machine);
+    pub(crate) fn set_node_machine(&self, node: u32, machine: u32) {
+        if let NetworkBackend::Proxies(proxies) = &self.network {
+            proxies.set_node_machine(node, machine);
         }
     }
 
-    /// Drops traffic on these links.
-    pub(crate) async fn cut(&self, links: &[Link]) -> Result<(), EnvError> {
+    pub(crate) async fn cut_links(&self, links: &[DirectedLink]) -> Result<(), TestEnvironmentError> {
         for &link in links {
             match &self.network {
-                Network::Bridge(bridge) => bridge.cut(link).await?,
-                Network::Proxies(proxies) => proxies.cut(link),
+                NetworkBackend::Bridge(bridge) => bridge.cut_link(link).await?,
+                NetworkBackend::Proxies(proxies) => proxies.cut_link(link),
             }
         }
         Ok(())
     }
 
-    /// Restores the links. Returns how many packets were dropped.
-    pub(crate) async fn heal(&self, links: &[Link]) -> Result<u64, EnvError> {
+    /// Returns how many packets were dropped.
+    pub(crate) async fn restore_links(&self, links: &[DirectedLink]) -> Result<u64, TestEnvironmentError> {
         let mut lost = 0;
         for &link in links {
             match &self.network {
-                Network::Bridge(bridge) => lost += bridge.heal(link).await?,
-                Network::Proxies(proxies) => proxies.heal(link),
+                NetworkBackend::Bridge(bridge) => lost += bridge.restore_link(link).await?,
+                NetworkBackend::Proxies(proxies) => proxies.restore_link(link),
             }
         }
         Ok(lost)
     }
 
     /// Returns how many bytes a partition has held back, for proxy networks.
-    pub(crate) fn held(&self) -> Option<u64> {
+    pub(crate) fn held_back_bytes(&self) -> Option<u64> {
         match &self.network {
-            Network::Bridge(_) => None,
-            Network::Proxies(proxies) => Some(proxies.held()),
+            NetworkBackend::Bridge(_) => None,
+            NetworkBackend::Proxies(proxies) => Some(proxies.held_back_bytes()),
         }
     }
 
     /// Records a helper process in the ledger, so it cannot outlive the run.
-    pub(crate) fn note(&mut self, process: Process) -> Result<(), EnvError> {
+    pub(crate) fn register_helper_process(&mut self, process: ProcessIdentity) -> Result<(), TestEnvironmentError> {
         let Some(ledger) = &mut self.ledger else { return Ok(()) };
-        let noted = ledger.note(&HostChange::Process(process));
-        noted.map_err(|error| cannot("the ledger cannot be written", error))
+        let noted = ledger.record(&HostChange::Process(process));
+        noted.map_err(|error| env_error("the ledger cannot be written", error))
     }
 
-    /// Removes all of it. `keep`: leave the disks' files, unmounted, for somebody to look at.
-    pub(crate) fn remove(mut self, keep: bool) -> Result<(), EnvError> {
-        self.clear()?;
+    /// `keep`: leave the disk images, unmounted, for inspection.
+    pub(crate) fn tear_down(mut self, keep: bool) -> Result<(), TestEnvironmentError> {
+        self.kill_nodes_and_undo_changes()?;
         if !keep {
             for disk in &self.disks {
-                let shown = disk.at.display();
-                disk.remove().map_err(|error| cannot(&format!("{shown} stays"), error))?;
+                let shown = disk.mount_point.display();
+                disk.remove_image().map_err(|error| env_error(&format!("{shown} stays"), error))?;
             }
             for node in self.nodes.iter().filter(|_| self.disks.is_empty()) {
                 // Faults keep copies of it beside it.
                 for kept in ["", "founded", "before"] {
-                    let data = node.place.data.with_extension(kept);
+                    let data = node.config.data.with_extension(kept);
                     if data.exists() {
                         fs::remove_dir_all(&data)
-                            .map_err(|error| cannot(&format!("{} stays", data.display()), error))?;
+                            .map_err(|error| env_error(&format!("{} stays", data.display()), error))?;
                     }
                 }
             }
@@ -281,47 +275,46 @@ impl Env {
         Ok(())
     }
 
-    fn clear(&mut self) -> Result<(), EnvError> {
+    fn kill_nodes_and_undo_changes(&mut self) -> Result<(), TestEnvironmentError> {
         for node in &mut self.nodes {
-            node.kill();
+            node.kill_and_wait();
         }
         let Some(ledger) = self.ledger.take() else { return Ok(()) };
-        let left = ledger.undo();
-        if left.is_empty() { Ok(()) } else { Err(stays(&left)) }
+        let left = ledger.undo_all();
+        if left.is_empty() { Ok(()) } else { Err(leftovers_error(&left)) }
     }
 }
 
-impl Drop for Env {
-    /// For runs that end early. What stays is healed by the next one.
+impl Drop for TestEnvironment {
+    /// For runs that end early. The next run cleans up what remains.
     fn drop(&mut self) {
-        if self.clear().is_ok() {
-            self.disks.iter().for_each(|disk| drop(disk.remove()));
+        if self.kill_nodes_and_undo_changes().is_ok() {
+            self.disks.iter().for_each(|disk| drop(disk.remove_image()));
         }
     }
 }
 
-impl Plan {
-    /// Returns where a node serves clients that speak the Redis protocol, by where it serves HTTP.
-    fn redis(&self, http: SocketAddr) -> Option<RedisPorts> {
+impl EnvironmentSpec {
+    fn redis_ports_for(&self, http: SocketAddr) -> Option<RedisPorts> {
         let at = |distance| SocketAddr::new(http.ip(), http.port() + distance);
-        let ports = RedisPorts { any: at(REDIS_DISTANCE), cluster: at(REDIS_CLUSTER_DISTANCE) };
-        (self.protocol == Protocol::Redis).then_some(ports)
+        let ports = RedisPorts { any: at(REDIS_PORT_OFFSET), cluster: at(REDIS_CLUSTER_PORT_OFFSET) };
+        (self.protocol == WorkloadProtocol::Redis).then_some(ports)
     }
 
-    fn log(&self, id: u32) -> PathBuf {
+    fn log_path(&self, id: u32) -> PathBuf {
         self.folder.join(format!("n{id}.log"))
     }
 }
 
 /// Returns a loopback address unique to this run, so no other run takes a stopped node's port. A
 /// pid has 22 bits.
-fn loopback(pid: u32) -> Ipv4Addr {
+fn loopback_address_for_run(pid: u32) -> Ipv4Addr {
     let [_, high, middle, low] = pid.to_be_bytes();
     Ipv4Addr::new(127, 64 | (high & 63), middle, low)
 }
 
-fn stays(left: &[String]) -> EnvError {
-    cannot("something stays behind; remove it by hand", left.join("; "))
+fn leftovers_error(left: &[String]) -> TestEnvironmentError {
+    env_error("something stays behind; remove it by hand", left.join("; "))
 }
 
 #[cfg(test)]
@@ -329,8 +322,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_that_live_have_addresses_of_their_own() {
-        let addresses: std::collections::BTreeSet<_> = (1..1 << 22).map(loopback).collect();
+    fn concurrent_runs_get_distinct_loopback_addresses() {
+        let addresses: std::collections::BTreeSet<_> = (1..1 << 22).map(loopback_address_for_run).collect();
         assert_eq!(addresses.len(), (1 << 22) - 1);
         assert!(addresses.iter().all(|address| address.is_loopback() && address.octets()[1] != 0));
     }

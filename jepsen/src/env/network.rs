@@ -13,13 +13,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::env::system::{HostChange, IP, LEDGERS, Ledger, TC, ToolError, run_blocking, turn};
-use crate::env::{EnvError, Link, cannot};
+use crate::env::system::{CleanupLedger, HostChange, IP, LEDGER_DIR, SystemToolError, TC, lock_host, run_blocking};
+use crate::env::{DirectedLink, TestEnvironmentError, env_error};
 
 /// The benchmarking address range (RFC 2544), which no real network uses.
-const NETWORKS: [u8; 2] = [198, 18];
-/// The bridge's own.
-const HOST: u8 = 254;
+const BENCHMARK_NETWORK_PREFIX: [u8; 2] = [198, 18];
+const BRIDGE_HOST_OCTET: u8 = 254;
 
 /// A network of network namespaces, one per node, on a bridge. Clients are in the root namespace.
 ///
@@ -35,137 +34,135 @@ const HOST: u8 = 254;
 ///
 /// The network of a run.
 #[derive(Debug)]
-pub(super) struct Bridge {
+pub(super) struct NamespaceBridge {
     /// What the names of all links and namespaces begin with.
     name: String,
     network: u8,
 }
 
-impl Bridge {
+impl NamespaceBridge {
     /// Makes the network for this many nodes. `name` has at most 11 characters.
-    pub(super) async fn make(
+    pub(super) async fn create(
         name: &str,
         nodes: u32,
-        ledger: &mut Ledger,
-    ) -> Result<Self, EnvError> {
+        ledger: &mut CleanupLedger,
+    ) -> Result<Self, TestEnvironmentError> {
         // Hold the lock until the address below marks this network as taken.
-        let turn = run_blocking(|| turn(Path::new(LEDGERS))).await;
-        let turn = turn.map_err(|error| cannot(&format!("{LEDGERS} cannot be locked"), error))?;
-        let network = free_network().await?;
+        let turn = run_blocking(|| lock_host(Path::new(LEDGER_DIR))).await;
+        let turn = turn.map_err(|error| env_error(&format!("{LEDGER_DIR} cannot be locked"), error))?;
+        let network = find_free_subnet().await?;
         let bridge = Self { name: name.to_owned(), network };
-        let (trunk, sink) = (bridge.trunk(), bridge.sink());
-        note(ledger, &HostChange::Link(trunk.clone()))?;
+        let (trunk, sink) = (bridge.bridge_device_name(), bridge.sink_device_name());
+        record_host_change(ledger, &HostChange::Link(trunk.clone()))?;
         IP.run(&["link", "add", &trunk, "type", "bridge"]).await?;
-        let address = format!("{}/24", bridge.address_at(HOST));
+        let address = format!("{}/24", bridge.host_address(BRIDGE_HOST_OCTET));
         IP.run(&["address", "add", &address, "dev", &trunk]).await?;
         drop(turn);
         IP.run(&["link", "set", &trunk, "up"]).await?;
-        note(ledger, &HostChange::Link(sink.clone()))?;
+        record_host_change(ledger, &HostChange::Link(sink.clone()))?;
         let far = format!("{name}x");
         IP.run(&["link", "add", &sink, "type", "veth", "peer", "name", &far]).await?;
         IP.run(&["link", "set", &sink, "up"]).await?;
         IP.run(&["link", "set", &far, "up"]).await?;
         for node in 1..=nodes {
-            bridge.add(node, ledger).await?;
+            bridge.add_node(node, ledger).await?;
         }
         Ok(bridge)
     }
 
     /// Makes the namespace of a node, and its link to the bridge.
-    async fn add(&self, node: u32, ledger: &mut Ledger) -> Result<(), EnvError> {
-        let (space, port) = (self.namespace(node), self.port(node));
-        note(ledger, &HostChange::Namespace(space.clone()))?;
+    async fn add_node(&self, node: u32, ledger: &mut CleanupLedger) -> Result<(), TestEnvironmentError> {
+        let (space, port) = (self.namespace_name(node), self.port_device_name(node));
+        record_host_change(ledger, &HostChange::Namespace(space.clone()))?;
         IP.run(&["netns", "add", &space]).await?;
-        note(ledger, &HostChange::Link(port.clone()))?;
+        record_host_change(ledger, &HostChange::Link(port.clone()))?;
         let pair = ["link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &space];
         IP.run(&pair).await?;
-        IP.run(&["link", "set", &port, "master", &self.trunk(), "up"]).await?;
+        IP.run(&["link", "set", &port, "master", &self.bridge_device_name(), "up"]).await?;
         TC.run(&["qdisc", "add", "dev", &port, "clsact"]).await?;
-        let address = format!("{}/24", self.address(node));
+        let address = format!("{}/24", self.node_address(node));
         IP.run(&["-n", &space, "address", "add", &address, "dev", "eth0"]).await?;
         IP.run(&["-n", &space, "link", "set", "lo", "up"]).await?;
         IP.run(&["-n", &space, "link", "set", "eth0", "up"]).await?;
         Ok(())
     }
 
-    pub(super) fn namespace(&self, node: u32) -> String {
+    pub(super) fn namespace_name(&self, node: u32) -> String {
         format!("{}n{node}", self.name)
     }
 
-    pub(super) fn address(&self, node: u32) -> Ipv4Addr {
-        self.address_at(u8::try_from(node).expect("there are few nodes"))
+    pub(super) fn node_address(&self, node: u32) -> Ipv4Addr {
+        self.host_address(u8::try_from(node).expect("there are few nodes"))
     }
 
     /// Drops everything that one node sends to another.
-    pub(super) async fn cut(&self, link: Link) -> Result<(), ToolError> {
-        let (port, priority) = (self.port(link.from), link.to.to_string());
-        let address = format!("{}/32", self.address(link.to));
+    pub(super) async fn cut_link(&self, link: DirectedLink) -> Result<(), SystemToolError> {
+        let (port, priority) = (self.port_device_name(link.from), link.to.to_string());
+        let address = format!("{}/32", self.node_address(link.to));
         let rule = ["filter", "add", "dev", &port, "ingress", "protocol", "ip", "prio", &priority];
         let matches = ["u32", "match", "ip", "dst", &address];
-        let sink = self.sink();
+        let sink = self.sink_device_name();
         let action = ["action", "mirred", "egress", "redirect", "dev", &sink];
         TC.run(&[&rule[..], &matches, &action].concat()).await.map(drop)
     }
 
-    /// Removes the cut. Returns how many packets were dropped.
-    pub(super) async fn heal(&self, link: Link) -> Result<u64, ToolError> {
-        let (port, priority) = (self.port(link.from), link.to.to_string());
+    /// Returns how many packets were dropped.
+    pub(super) async fn restore_link(&self, link: DirectedLink) -> Result<u64, SystemToolError> {
+        let (port, priority) = (self.port_device_name(link.from), link.to.to_string());
         let rule = ["dev", &port, "ingress", "prio", &priority];
         let shown = TC.run(&[&["-s", "-j", "filter", "show"], &rule[..]].concat()).await?;
         TC.run(&[&["filter", "del"], &rule[..]].concat()).await?;
-        Ok(packets(&shown))
+        Ok(parse_packet_count(&shown))
     }
 
-    fn trunk(&self) -> String {
+    fn bridge_device_name(&self) -> String {
         format!("{}b", self.name)
     }
 
-    fn sink(&self) -> String {
+    fn sink_device_name(&self) -> String {
         format!("{}s", self.name)
     }
 
-    fn port(&self, node: u32) -> String {
+    fn port_device_name(&self, node: u32) -> String {
         format!("{}p{node}", self.name)
     }
 
-    fn address_at(&self, host: u8) -> Ipv4Addr {
-        Ipv4Addr::new(NETWORKS[0], NETWORKS[1], self.network, host)
+    fn host_address(&self, host: u8) -> Ipv4Addr {
+        Ipv4Addr::new(BENCHMARK_NETWORK_PREFIX[0], BENCHMARK_NETWORK_PREFIX[1], self.network, host)
     }
 }
 
 /// Returns the number of a network that no link of this machine has.
-async fn free_network() -> Result<u8, EnvError> {
+async fn find_free_subnet() -> Result<u8, TestEnvironmentError> {
     let addresses = IP.run(&["-o", "-4", "address", "show"]).await?;
-    let prefix = |number: &u8| format!(" {}.{}.{number}.", NETWORKS[0], NETWORKS[1]);
+    let prefix = |number: &u8| format!(" {}.{}.{number}.", BENCHMARK_NETWORK_PREFIX[0], BENCHMARK_NETWORK_PREFIX[1]);
     let mut free = (1..=u8::MAX).filter(|number| !addresses.contains(&prefix(number)));
-    free.next().ok_or_else(|| EnvError::new("all networks of 198.18.0.0/16 are taken"))
+    free.next().ok_or_else(|| TestEnvironmentError::new("all networks of 198.18.0.0/16 are taken"))
 }
 
 /// Returns the sum of the packets that rules have seen, as `tc -j` prints them.
-fn packets(shown: &str) -> u64 {
+fn parse_packet_count(shown: &str) -> u64 {
     let Ok(rules) = serde_json::from_str::<serde_json::Value>(shown) else { return 0 };
     let actions = rules.as_array().into_iter().flatten();
     let actions = actions.filter_map(|rule| rule["options"]["actions"].as_array()).flatten();
     actions.filter_map(|action| action["stats"]["packets"].as_u64()).sum()
 }
 
-fn note(ledger: &mut Ledger, made: &HostChange) -> Result<(), EnvError> {
-    ledger.note(made).map_err(|error| cannot("the ledger cannot be written", error))
+fn record_host_change(ledger: &mut CleanupLedger, made: &HostChange) -> Result<(), TestEnvironmentError> {
+    ledger.record(made).map_err(|error| env_error("the ledger cannot be written", error))
 }
 
-/// What every connection between peers begins with.
-const MAGIC: &[u8; 8] = b"steadfst";
-const HEAD_BYTES: usize = 40;
+const HANDSHAKE_MAGIC: &[u8; 8] = b"steadfst";
+const HANDSHAKE_HEAD_BYTES: usize = 40;
 /// The offset of the dialling node's id in the handshake.
-const FROM: std::ops::Range<usize> = 28..32;
-const CHUNK_BYTES: usize = 64 << 10;
+const DIALLER_ID_FIELD: std::ops::Range<usize> = 28..32;
+const PROXY_BUFFER_BYTES: usize = 64 << 10;
 
-/// What proxies know of the network.
 #[derive(Debug)]
-struct Network {
-    cut: watch::Sender<BTreeSet<Link>>,
+struct ProxyPartitionState {
+    cut_links: watch::Sender<BTreeSet<DirectedLink>>,
     /// Bytes held back by a cut.
-    held: AtomicU64,
+    held_bytes: AtomicU64,
     /// The machines of nodes that are not on the one of their own number. No id is used twice.
     machines: Mutex<BTreeMap<u32, u32>>,
 }
@@ -173,12 +170,12 @@ struct Network {
 /// One direction of a connection. The dialler is known by node id, whose machine may be learned
 /// later.
 #[derive(Clone, Copy, Debug)]
-struct ProxyStream {
+struct ProxyDirection {
     node: u32,
     /// The machine that was dialled.
     machine: u32,
     /// Whether it leads back to who dialled.
-    back: bool,
+    is_reverse: bool,
 }
 
 /// The network between nodes that all run at loopback: a proxy in front of each node's peer port.
@@ -199,22 +196,22 @@ struct ProxyStream {
 ///
 /// The proxies of all nodes. They end when dropped.
 #[derive(Debug)]
-pub(super) struct Proxies {
-    network: Arc<Network>,
+pub(super) struct ProxyNetwork {
+    network: Arc<ProxyPartitionState>,
     tasks: JoinSet<()>,
 }
 
-impl Default for Proxies {
+impl Default for ProxyNetwork {
     fn default() -> Self {
-        let (held, machines) = (AtomicU64::new(0), Mutex::default());
-        let network = Network { cut: watch::Sender::default(), held, machines };
+        let (held_bytes, machines) = (AtomicU64::new(0), Mutex::default());
+        let network = ProxyPartitionState { cut_links: watch::Sender::default(), held_bytes, machines };
         Self { network: Arc::new(network), tasks: JoinSet::new() }
     }
 }
 
-impl Proxies {
+impl ProxyNetwork {
     /// Puts a proxy, which listens already, in front of the peer port of a node.
-    pub(super) fn add(&mut self, listener: TcpListener, node: u32, peer: SocketAddr) {
+    pub(super) fn add_proxy(&mut self, listener: TcpListener, node: u32, peer: SocketAddr) {
         let network = Arc::clone(&self.network);
         self.tasks.spawn(async move {
             let mut connections = JoinSet::new();
@@ -228,7 +225,7 @@ impl Proxies {
                             let network = Arc::clone(&network);
                             connections.spawn(async move {
                                 // Its ends see that it ended; nobody else needs to know.
-                                drop(carry(stream, node, peer, &network).await);
+                                drop(proxy_connection(stream, node, peer, &network).await);
                             });
                         }
                     }
@@ -237,62 +234,61 @@ impl Proxies {
         });
     }
 
-    pub(super) fn set_machine(&self, node: u32, machine: u32) {
+    pub(super) fn set_node_machine(&self, node: u32, machine: u32) {
         self.network.machines.lock().unwrap_or_else(PoisonError::into_inner).insert(node, machine);
     }
 
     /// Holds what one machine sends to another.
-    pub(super) fn cut(&self, link: Link) {
-        self.network.cut.send_modify(|cut| {
+    pub(super) fn cut_link(&self, link: DirectedLink) {
+        self.network.cut_links.send_modify(|cut| {
             cut.insert(link);
         });
     }
 
-    pub(super) fn heal(&self, link: Link) {
-        self.network.cut.send_modify(|cut| {
+    pub(super) fn restore_link(&self, link: DirectedLink) {
+        self.network.cut_links.send_modify(|cut| {
             cut.remove(&link);
         });
     }
 
-    /// Returns how many bytes met a cut so far.
-    pub(super) fn held(&self) -> u64 {
-        self.network.held.load(Ordering::Relaxed)
+    /// Returns how many bytes cuts have held back so far.
+    pub(super) fn held_back_bytes(&self) -> u64 {
+        self.network.held_bytes.load(Ordering::Relaxed)
     }
 }
 
-impl Network {
+impl ProxyPartitionState {
     /// Waits until the link is healed. Held bytes are counted once.
-    async fn pass(&self, way: ProxyStream, bytes: usize) {
-        let link = self.link(way);
-        let mut cut = self.cut.subscribe();
+    async fn wait_until_link_is_up(&self, way: ProxyDirection, bytes: usize) {
+        let link = self.link_of(way);
+        let mut cut = self.cut_links.subscribe();
         if cut.borrow().contains(&link) {
-            self.held.fetch_add(bytes as u64, Ordering::Relaxed);
+            self.held_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         }
         // It fails only if the network is gone, and we hold it.
         drop(cut.wait_for(|cut| !cut.contains(&link)).await);
     }
 
-    fn link(&self, ProxyStream { node, machine, back }: ProxyStream) -> Link {
+    fn link_of(&self, ProxyDirection { node, machine, is_reverse }: ProxyDirection) -> DirectedLink {
         let machines = self.machines.lock().unwrap_or_else(PoisonError::into_inner);
         let dialler = machines.get(&node).copied().unwrap_or(node);
-        let (from, to) = if back { (machine, dialler) } else { (dialler, machine) };
-        Link { from, to }
+        let (from, to) = if is_reverse { (machine, dialler) } else { (dialler, machine) };
+        DirectedLink { from, to }
     }
 }
 
-/// Carries one connection to its end.
-async fn carry(
+async fn proxy_connection(
     mut near: TcpStream,
     node: u32,
     peer: SocketAddr,
-    network: &Network,
+    network: &ProxyPartitionState,
 ) -> io::Result<()> {
-    let mut head = [0; HEAD_BYTES];
+    let mut head = [0; HANDSHAKE_HEAD_BYTES];
     near.read_exact(&mut head).await?;
-    let from = dialler(&head).ok_or(io::ErrorKind::InvalidData)?;
-    let there = ProxyStream { node: from, machine: node, back: false };
-    let back = ProxyStream { back: true, ..there };
-    network.pass(there, HEAD_BYTES).await;
+    let from = parse_dialler_id(&head).ok_or(io::ErrorKind::InvalidData)?;
+    let there = ProxyDirection { node: from, machine: node, is_reverse: false };
+    let back = ProxyDirection { is_reverse: true, ..there };
+    network.wait_until_link_is_up(there, HANDSHAKE_HEAD_BYTES).await;
     let mut far = TcpStream::connect(peer).await?;
     near.set_nodelay(true)?;
     far.set_nodelay(true)?;
@@ -300,24 +296,20 @@ async fn carry(
     let (near_in, near_out) = near.into_split();
     let (far_in, far_out) = far.into_split();
     // An end that breaks breaks both ways, as it does without a proxy.
-    tokio::try_join!(
-        pump(near_in, far_out, there, network),
-        pump(far_in, near_out, back, network)
-    )?;
+    tokio::try_join!(forward_bytes(near_in, far_out, there, network), forward_bytes(far_in, near_out, back, network))?;
     Ok(())
 }
 
-/// Passes on the bytes of one way.
-async fn pump(
+async fn forward_bytes(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
-    way: ProxyStream,
-    network: &Network,
+    way: ProxyDirection,
+    network: &ProxyPartitionState,
 ) -> io::Result<()> {
-    let mut chunk = vec![0; CHUNK_BYTES];
+    let mut chunk = vec![0; PROXY_BUFFER_BYTES];
     loop {
         let read = from.read(&mut chunk).await?;
-        network.pass(way, read).await;
+        network.wait_until_link_is_up(way, read).await;
         if read == 0 {
             return to.shutdown().await;
         }
@@ -325,10 +317,10 @@ async fn pump(
     }
 }
 
-/// Returns who dials: 0 is a node of no cluster. `None`: it is no peer.
-fn dialler(head: &[u8; HEAD_BYTES]) -> Option<u32> {
-    let from = head[FROM].try_into().expect("it has four bytes");
-    head.starts_with(MAGIC).then(|| u32::from_be_bytes(from))
+/// Returns the dialler's id: 0 for a node without a cluster. `None`: not a peer.
+fn parse_dialler_id(head: &[u8; HANDSHAKE_HEAD_BYTES]) -> Option<u32> {
+    let from = head[DIALLER_ID_FIELD].try_into().expect("it has four bytes");
+    head.starts_with(HANDSHAKE_MAGIC).then(|| u32::from_be_bytes(from))
 }
 
 #[cfg(test)]
@@ -341,14 +333,14 @@ mod tests {
     fn packets_of_all_rules_are_counted() {
         let shown = r#"[{"kind":"u32"},{"options":{"actions":[{"stats":{"packets":3}}]}},
         {"options":{"actions":[{"stats":{"packets":4}}]}}]"#;
-        assert_eq!(packets(shown), 7);
-        assert_eq!(packets(""), 0);
+        assert_eq!(parse_packet_count(shown), 7);
+        assert_eq!(parse_packet_count(""), 0);
     }
 
     /// A hello of a node to another, as the product lays it out.
-    fn hello(from: u32, to: u32) -> [u8; HEAD_BYTES] {
-        let mut head = [0; HEAD_BYTES];
-        head[..8].copy_from_slice(MAGIC);
+    fn handshake_head(from: u32, to: u32) -> [u8; HANDSHAKE_HEAD_BYTES] {
+        let mut head = [0; HANDSHAKE_HEAD_BYTES];
+        head[..8].copy_from_slice(HANDSHAKE_MAGIC);
         head[9] = 2;
         head[10] = 1;
         head[28..32].copy_from_slice(&from.to_be_bytes());
@@ -357,28 +349,28 @@ mod tests {
     }
 
     #[test]
-    fn the_dialler_is_read_from_the_head() {
-        assert_eq!(dialler(&hello(3, 1)), Some(3));
-        assert_eq!(dialler(&hello(0, 0)), Some(0));
-        assert_eq!(dialler(&[b'x'; HEAD_BYTES]), None);
+    fn dialler_id_is_parsed_from_the_handshake() {
+        assert_eq!(parse_dialler_id(&handshake_head(3, 1)), Some(3));
+        assert_eq!(parse_dialler_id(&handshake_head(0, 0)), Some(0));
+        assert_eq!(parse_dialler_id(&[b'x'; HANDSHAKE_HEAD_BYTES]), None);
     }
 
     #[tokio::test]
-    async fn cut_holds_one_direction_and_heal_delivers() {
+    async fn cut_link_holds_one_direction_until_restored() {
         let target = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("it listens");
-        let mut proxies = Proxies::default();
-        proxies.add(listener, 1, target.local_addr().expect("it listens"));
+        let mut proxies = ProxyNetwork::default();
+        proxies.add_proxy(listener, 1, target.local_addr().expect("it listens"));
         let mut near = TcpStream::connect(address).await.expect("it listens");
-        near.write_all(&hello(2, 1)).await.expect("it is read");
+        near.write_all(&handshake_head(2, 1)).await.expect("it is read");
         let (mut far, _) = target.accept().await.expect("it is dialled");
-        let mut head = [0; HEAD_BYTES];
+        let mut head = [0; HANDSHAKE_HEAD_BYTES];
         far.read_exact(&mut head).await.expect("the head is passed on");
-        assert_eq!(head, hello(2, 1));
+        assert_eq!(head, handshake_head(2, 1));
 
-        let link = Link { from: 2, to: 1 };
-        proxies.cut(link);
+        let link = DirectedLink { from: 2, to: 1 };
+        proxies.cut_link(link);
         near.write_all(b"there").await.expect("it is buffered");
         far.write_all(b"back!").await.expect("it is buffered");
         let mut five = [0; 5];
@@ -386,14 +378,14 @@ mod tests {
         assert_eq!(&five, b"back!");
         let waited = tokio::time::timeout(Duration::from_millis(50), far.read_exact(&mut five));
         assert!(waited.await.is_err(), "what is cut does not arrive");
-        assert_eq!(proxies.held(), 5);
-        proxies.heal(link);
+        assert_eq!(proxies.held_back_bytes(), 5);
+        proxies.restore_link(link);
         far.read_exact(&mut five).await.expect("what waited arrives");
         assert_eq!(&five, b"there");
 
         // The node turns out to be on another machine, so a cut of that one is one of this connection.
-        proxies.set_machine(2, 4);
-        proxies.cut(Link { from: 4, to: 1 });
+        proxies.set_node_machine(2, 4);
+        proxies.cut_link(DirectedLink { from: 4, to: 1 });
         near.write_all(b"again").await.expect("it is buffered");
         let waited = tokio::time::timeout(Duration::from_millis(50), far.read_exact(&mut five));
         assert!(waited.await.is_err(), "what is cut does not arrive");

@@ -10,61 +10,59 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
-use crate::env::process::Process;
-use crate::env::{EnvError, cannot};
+use crate::env::process::ProcessIdentity;
+use crate::env::{TestEnvironmentError, env_error};
 use crate::history::Stopwatch;
 
-/// A program that is not ours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Tool {
+pub(crate) struct SystemTool {
     pub(crate) name: &'static str,
     pub(crate) package: &'static str,
 }
 
 /// Links, addresses and namespaces.
-pub(crate) const IP: Tool = Tool { name: "ip", package: "iproute2" };
+pub(crate) const IP: SystemTool = SystemTool { name: "ip", package: "iproute2" };
 /// Rules for packets.
-pub(crate) const TC: Tool = Tool { name: "tc", package: "iproute2" };
+pub(crate) const TC: SystemTool = SystemTool { name: "tc", package: "iproute2" };
 /// Starts a program in a namespace.
-pub(crate) const NSENTER: Tool = Tool { name: "nsenter", package: "util-linux" };
+pub(crate) const NSENTER: SystemTool = SystemTool { name: "nsenter", package: "util-linux" };
 /// Makes a file system.
-pub(crate) const MKFS: Tool = Tool { name: "mkfs.ext4", package: "e2fsprogs" };
+pub(crate) const MKFS: SystemTool = SystemTool { name: "mkfs.ext4", package: "e2fsprogs" };
 /// Mounts it, through a loop device that goes with the mount.
-pub(crate) const MOUNT: Tool = Tool { name: "mount", package: "mount" };
-pub(crate) const UMOUNT: Tool = Tool { name: "umount", package: "mount" };
+pub(crate) const MOUNT: SystemTool = SystemTool { name: "mount", package: "mount" };
+pub(crate) const UMOUNT: SystemTool = SystemTool { name: "umount", package: "mount" };
 /// Lists and frees loop devices.
-pub(crate) const LOSETUP: Tool = Tool { name: "losetup", package: "mount" };
+pub(crate) const LOSETUP: SystemTool = SystemTool { name: "losetup", package: "mount" };
 /// Keeps a file system from writing.
-pub(crate) const FSFREEZE: Tool = Tool { name: "fsfreeze", package: "util-linux" };
+pub(crate) const FSFREEZE: SystemTool = SystemTool { name: "fsfreeze", package: "util-linux" };
 /// Lets system calls fail.
-pub(crate) const STRACE: Tool = Tool { name: "strace", package: "strace" };
+pub(crate) const STRACE: SystemTool = SystemTool { name: "strace", package: "strace" };
 
 /// Where tools for administrators are, also where `PATH` does not say so.
-const FOLDERS: [&str; 4] = ["/usr/sbin", "/sbin", "/usr/bin", "/bin"];
+const SBIN_DIRS: [&str; 4] = ["/usr/sbin", "/sbin", "/usr/bin", "/bin"];
 
-/// Why a tool did not do what it was asked to.
 #[derive(Debug, thiserror::Error)]
-pub enum ToolError {
+pub enum SystemToolError {
     #[error("{name} is not installed: apt-get install {package}")]
     Missing { name: &'static str, package: &'static str },
     #[error("`{line}` failed: {why}")]
     Failed { line: String, why: String },
 }
 
-impl Tool {
-    pub(crate) fn path(&self) -> Result<PathBuf, ToolError> {
+impl SystemTool {
+    pub(crate) fn find_path(&self) -> Result<PathBuf, SystemToolError> {
         let path = std::env::var_os("PATH").unwrap_or_default();
-        let folders = std::env::split_paths(&path).chain(FOLDERS.map(PathBuf::from));
+        let folders = std::env::split_paths(&path).chain(SBIN_DIRS.map(PathBuf::from));
         let mut files = folders.map(|folder| folder.join(self.name));
-        let missing = ToolError::Missing { name: self.name, package: self.package };
+        let missing = SystemToolError::Missing { name: self.name, package: self.package };
         files.find(|file| file.is_file()).ok_or(missing)
     }
 
-    /// Runs it to its end, and returns what it printed.
-    pub(crate) fn run_now(&self, arguments: &[&str]) -> Result<String, ToolError> {
+    /// Returns its output.
+    pub(crate) fn run_sync(&self, arguments: &[&str]) -> Result<String, SystemToolError> {
         let line = format!("{} {}", self.name, arguments.join(" "));
-        let failed = |why: String| ToolError::Failed { line: line.clone(), why };
-        let ended = Command::new(self.path()?).args(arguments).stdin(Stdio::null()).output();
+        let failed = |why: String| SystemToolError::Failed { line: line.clone(), why };
+        let ended = Command::new(self.find_path()?).args(arguments).stdin(Stdio::null()).output();
         let ended = ended.map_err(|error| failed(error.to_string()))?;
         if ended.status.success() {
             return Ok(String::from_utf8_lossy(&ended.stdout).into_owned());
@@ -74,19 +72,13 @@ impl Tool {
     }
 
     /// Runs it to its end while other tasks go on.
-    pub(crate) async fn run(self, arguments: &[&str]) -> Result<String, ToolError> {
+    pub(crate) async fn run(self, arguments: &[&str]) -> Result<String, SystemToolError> {
         let arguments: Vec<_> = arguments.iter().map(|&one| one.to_owned()).collect();
-        run_blocking(move || {
-            self.run_now(&arguments.iter().map(String::as_str).collect::<Vec<_>>())
-        })
-        .await
+        run_blocking(move || self.run_sync(&arguments.iter().map(String::as_str).collect::<Vec<_>>())).await
     }
 }
 
-/// Does what blocks on another thread.
-pub(crate) async fn run_blocking<T: Send + 'static>(
-    what: impl FnOnce() -> T + Send + 'static,
-) -> T {
+pub(crate) async fn run_blocking<T: Send + 'static>(what: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(what).await {
         Ok(done) => done,
         Err(error) => std::panic::resume_unwind(error.into_panic()),
@@ -94,29 +86,29 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
 }
 
 /// Returns a path as an argument. The harness makes all of its paths, in UTF-8.
-pub(crate) fn text(path: &Path) -> &str {
+pub(crate) fn path_to_str(path: &Path) -> &str {
     path.to_str().expect("the run's folder was checked to be UTF-8")
 }
 
 /// Makes every sync of a process fail with EIO, from when strace attaches until the child is killed.
-pub(crate) fn fail_syncs(pid: u32) -> Result<Child, EnvError> {
-    trace(pid, "inject=fdatasync,fsync:error=EIO")
+pub(crate) fn inject_sync_failures(pid: u32) -> Result<Child, TestEnvironmentError> {
+    spawn_strace(pid, "inject=fdatasync,fsync:error=EIO")
 }
 
 /// Makes every sync of data take six seconds, likewise.
-pub(crate) fn slow_syncs(pid: u32) -> Result<Child, EnvError> {
-    trace(pid, "inject=fdatasync:delay_enter=6000000")
+pub(crate) fn inject_sync_delays(pid: u32) -> Result<Child, TestEnvironmentError> {
+    spawn_strace(pid, "inject=fdatasync:delay_enter=6000000")
 }
 
-fn trace(pid: u32, inject: &str) -> Result<Child, EnvError> {
-    Command::new(STRACE.path()?)
+fn spawn_strace(pid: u32, inject: &str) -> Result<Child, TestEnvironmentError> {
+    Command::new(STRACE.find_path()?)
         .args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync,fsync"])
         .args(["-e", inject, "-p", &pid.to_string()])
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
-        .map_err(|error| cannot("strace does not start", error))
+        .map_err(|error| env_error("strace does not start", error))
 }
 
 pub(crate) fn kill_and_wait(mut child: Child) {
@@ -131,22 +123,22 @@ pub(crate) fn is_traced(pid: u32) -> bool {
     tracer.is_some_and(|tracer| tracer.trim() != "0")
 }
 
-pub(crate) const LEDGERS: &str = "/run/steadfast-jepsen";
+pub(crate) const LEDGER_DIR: &str = "/run/steadfast-jepsen";
 
 /// How long cleanup may take: the kernel frees a loop device only after its last user.
-const GONE_MAX: Duration = Duration::from_secs(10);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The lock file in the ledger folder, held during cleanup and address allocation.
-const LOCK: &str = "lock";
+const LOCK_FILE: &str = "lock";
 
 /// Something outside of the run's folder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum HostChange {
     /// Whose ledger this is. The first line.
-    Owner(Process),
-    Process(Process),
+    Owner(ProcessIdentity),
+    Process(ProcessIdentity),
     Namespace(String),
     Link(String),
     /// A file system, mounted through a loop device.
@@ -165,26 +157,25 @@ pub(crate) enum HostChange {
 /// once everything in it is gone.
 ///
 /// Runs may be concurrent: each cleans up only after dead processes, and cleanup and network
-/// allocation happen under a lock ([`turn`]).
+/// allocation happen under a lock ([`lock_host`]).
 #[derive(Debug)]
-pub(crate) struct Ledger {
+pub(crate) struct CleanupLedger {
     path: PathBuf,
     file: File,
 }
 
-impl Ledger {
-    /// Begins a ledger for the run called `run`.
-    pub(crate) fn begin(folder: &Path, run: &str) -> io::Result<Self> {
+impl CleanupLedger {
+    pub(crate) fn create(folder: &Path, run: &str) -> io::Result<Self> {
         fs::create_dir_all(folder)?;
         let path = folder.join(format!("{run}.jsonl"));
         let file = File::options().create_new(true).append(true).open(&path)?;
         let mut ledger = Self { path, file };
-        ledger.note(&HostChange::Owner(Process::own()))?;
+        ledger.record(&HostChange::Owner(ProcessIdentity::current()))?;
         Ok(ledger)
     }
 
-    /// Writes down what is about to be made.
-    pub(crate) fn note(&mut self, made: &HostChange) -> io::Result<()> {
+    /// Call it before making the change.
+    pub(crate) fn record(&mut self, made: &HostChange) -> io::Result<()> {
         let mut line = serde_json::to_vec(made).expect("it becomes JSON");
         line.push(b'\n');
         self.file.write_all(&line)?;
@@ -193,63 +184,62 @@ impl Ledger {
 
     /// Undoes all that it lists. Returns what could not be undone; if that is nothing, the ledger
     /// is gone.
-    pub(crate) fn undo(&self) -> Vec<String> {
-        undo(&self.path)
+    pub(crate) fn undo_all(&self) -> Vec<String> {
+        undo_ledger_file(&self.path)
     }
 }
 
 /// Takes the machine-wide lock, which is held until the result is dropped or this process exits.
-pub(crate) fn turn(folder: &Path) -> io::Result<File> {
+pub(crate) fn lock_host(folder: &Path) -> io::Result<File> {
     fs::create_dir_all(folder)?;
-    let lock = File::options().create(true).append(true).open(folder.join(LOCK))?;
+    let lock = File::options().create(true).append(true).open(folder.join(LOCK_FILE))?;
     rustix::fs::flock(&lock, rustix::fs::FlockOperation::LockExclusive)?;
     Ok(lock)
 }
 
 /// Undoes what runs left behind whose process is gone. Returns what was done, and what could not be.
-pub(crate) fn heal(folder: &Path) -> (Vec<String>, Vec<String>) {
+pub(crate) fn undo_dead_runs(folder: &Path) -> (Vec<String>, Vec<String>) {
     if !folder.exists() {
         return (Vec::new(), Vec::new());
     }
-    let _turn = match turn(folder) {
+    let _turn = match lock_host(folder) {
         Ok(turn) => turn,
         Err(error) => return (Vec::new(), vec![format!("{}: {error}", folder.display())]),
     };
     let (mut healed, mut left) = (Vec::new(), Vec::new());
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         let path = entry.path();
-        let abandoned = match read(&path).first() {
+        let abandoned = match read_ledger(&path).first() {
             Some(HostChange::Owner(owner)) => !owner.is_alive(),
             // Empty: its owner may be about to write the first line.
             _ => false,
         };
         if abandoned {
             healed.push(entry.file_name().to_string_lossy().into_owned());
-            left.extend(undo(&path));
+            left.extend(undo_ledger_file(&path));
         }
     }
     (healed, left)
 }
 
 /// Reads a ledger. Its last line may be torn: then what it names was not made yet.
-fn read(path: &Path) -> Vec<HostChange> {
+fn read_ledger(path: &Path) -> Vec<HostChange> {
     let text = fs::read_to_string(path).unwrap_or_default();
     text.lines().map_while(|line| serde_json::from_str(line).ok()).collect()
 }
 
-/// Lets the system do its work.
 #[expect(clippy::disallowed_methods, reason = "a run that is over has nothing else to do")]
-fn pause() {
+fn sleep_poll_interval() {
     std::thread::sleep(POLL_INTERVAL);
 }
 
-fn undo(path: &Path) -> Vec<String> {
-    let made = read(path);
+fn undo_ledger_file(path: &Path) -> Vec<String> {
+    let made = read_ledger(path);
     made.iter().rev().for_each(HostChange::undo);
-    let left = || made.iter().rev().filter_map(HostChange::remains).collect::<Vec<_>>();
+    let left = || made.iter().rev().filter_map(HostChange::leftover).collect::<Vec<_>>();
     let (watch, mut left_now) = (Stopwatch::start(), left());
-    while !left_now.is_empty() && watch.elapsed() < GONE_MAX {
-        pause();
+    while !left_now.is_empty() && watch.elapsed() < CLEANUP_TIMEOUT {
+        sleep_poll_interval();
         left_now = left();
     }
     let mut left = left_now;
@@ -263,38 +253,36 @@ fn undo(path: &Path) -> Vec<String> {
 }
 
 impl HostChange {
-    /// Undoes it. What fails here is seen by [`Self::remains`].
+    /// What fails here is seen by [`Self::leftover`].
     fn undo(&self) {
         match self {
             Self::Owner(_) => {}
             Self::Process(process) => {
-                process.signal(Signal::KILL);
-                process.signal(Signal::CONT);
+                process.send_signal(Signal::KILL);
+                process.send_signal(Signal::CONT);
             }
-            Self::Namespace(name) => drop(IP.run_now(&["netns", "delete", name])),
-            Self::Link(name) => drop(IP.run_now(&["link", "delete", name])),
+            Self::Namespace(name) => drop(IP.run_sync(&["netns", "delete", name])),
+            Self::Link(name) => drop(IP.run_sync(&["link", "delete", name])),
             Self::Mount { at, image } => {
                 if is_mounted(at) {
-                    drop(FSFREEZE.run_now(&["--unfreeze", text(at)]));
-                    drop(UMOUNT.run_now(&[text(at)]));
+                    drop(FSFREEZE.run_sync(&["--unfreeze", path_to_str(at)]));
+                    drop(UMOUNT.run_sync(&[path_to_str(at)]));
                 }
                 if is_mounted(at) {
-                    drop(UMOUNT.run_now(&["--lazy", text(at)]));
+                    drop(UMOUNT.run_sync(&["--lazy", path_to_str(at)]));
                 }
-                for device in loops(image) {
-                    drop(LOSETUP.run_now(&["--detach", &device]));
+                for device in loop_devices_of(image) {
+                    drop(LOSETUP.run_sync(&["--detach", &device]));
                 }
             }
         }
     }
 
     /// Returns what is still there of it.
-    fn remains(&self) -> Option<String> {
+    fn leftover(&self) -> Option<String> {
         match self {
             Self::Owner(_) => None,
-            Self::Process(process) => {
-                process.is_alive().then(|| format!("process {} lives", process.pid))
-            }
+            Self::Process(process) => process.is_alive().then(|| format!("process {} lives", process.pid)),
             Self::Namespace(name) => {
                 let there = Path::new("/run/netns").join(name).exists();
                 there.then(|| format!("the network namespace {name}: ip netns delete {name}"))
@@ -308,7 +296,7 @@ impl HostChange {
                 if is_mounted(at) {
                     return Some(format!("the mount {shown}: umount {shown}"));
                 }
-                let device = loops(image).into_iter().next()?;
+                let device = loop_devices_of(image).into_iter().next()?;
                 Some(format!("the loop device {device}: losetup --detach {device}"))
             }
         }
@@ -317,16 +305,14 @@ impl HostChange {
 
 pub(crate) fn is_mounted(at: &Path) -> bool {
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    mounts.lines().any(|line| line.split(' ').nth(1) == Some(text(at)))
+    mounts.lines().any(|line| line.split(' ').nth(1) == Some(path_to_str(at)))
 }
 
-/// Returns the loop devices that show this file.
-fn loops(image: &Path) -> Vec<String> {
+fn loop_devices_of(image: &Path) -> Vec<String> {
     if !image.exists() {
         return Vec::new();
     }
-    let listed =
-        LOSETUP.run_now(&["--associated", text(image), "--output", "NAME", "--noheadings"]);
+    let listed = LOSETUP.run_sync(&["--associated", path_to_str(image), "--output", "NAME", "--noheadings"]);
     listed.unwrap_or_default().lines().map(|line| line.trim().to_owned()).collect()
 }
 
@@ -336,47 +322,47 @@ mod tests {
 
     use super::*;
 
-    fn folder(name: &str) -> PathBuf {
+    fn temp_folder(name: &str) -> PathBuf {
         let path = std::env::temp_dir().join(format!("steadfast-{name}-{}", std::process::id()));
         drop(fs::remove_dir_all(&path));
         path
     }
 
     /// A process that runs until it is killed.
-    fn victim() -> (Child, Process) {
+    fn spawn_idle_process() -> (Child, ProcessIdentity) {
         let child = Command::new("cat").stdin(Stdio::piped()).spawn().expect("cat runs");
-        let process = Process::find(child.id()).expect("it was just started");
+        let process = ProcessIdentity::from_pid(child.id()).expect("it was just started");
         (child, process)
     }
 
     #[test]
     fn ledger_is_undone_and_deleted() {
-        let folder = folder("ledger-undo");
-        let mut ledger = Ledger::begin(&folder, "r").expect("a ledger");
-        let (mut child, process) = victim();
-        ledger.note(&HostChange::Process(process)).expect("a line");
+        let folder = temp_folder("ledger-undo");
+        let mut ledger = CleanupLedger::create(&folder, "r").expect("a ledger");
+        let (mut child, process) = spawn_idle_process();
+        ledger.record(&HostChange::Process(process)).expect("a line");
         // `wait` closes the child's input first, which would make this one exit by itself.
         let input = child.stdin.take();
         let waiter = std::thread::spawn(move || child.wait().expect("it is a child of ours"));
-        ledger.undo();
+        ledger.undo_all();
         assert!(!waiter.join().expect("it waits").success());
         drop(input);
-        assert_eq!(ledger.undo(), [""; 0]);
+        assert_eq!(ledger.undo_all(), [""; 0]);
         assert!(!ledger.path.exists());
         fs::remove_dir_all(folder).expect("it is empty");
     }
 
     #[test]
     fn cleanup_skips_live_runs_and_undoes_dead_ones() {
-        let folder = folder("ledger-heal");
-        let alive = Ledger::begin(&folder, "alive").expect("a ledger");
-        let (mut child, process) = victim();
-        let died = Process { started: process.started + 1, ..process };
+        let folder = temp_folder("ledger-heal");
+        let alive = CleanupLedger::create(&folder, "alive").expect("a ledger");
+        let (mut child, process) = spawn_idle_process();
+        let died = ProcessIdentity { started: process.started + 1, ..process };
         let lines = [HostChange::Owner(died), HostChange::Process(died)]
             .map(|made| serde_json::to_string(&made).expect("JSON") + "\n")
             .concat();
         fs::write(folder.join("died.jsonl"), lines + "{\"name").expect("a file");
-        let (healed, left) = heal(&folder);
+        let (healed, left) = undo_dead_runs(&folder);
         assert_eq!((healed, left), (vec!["died.jsonl".to_owned()], vec![]));
         assert!(alive.path.exists() && !folder.join("died.jsonl").exists());
         assert!(process.is_alive(), "another process that has the id now is none of ours");
@@ -387,26 +373,24 @@ mod tests {
 
     #[test]
     fn leftovers_are_reported() {
-        let (mut child, process) = victim();
+        let (mut child, process) = spawn_idle_process();
         let made = HostChange::Process(process);
-        assert!(made.remains().is_some());
+        assert!(made.leftover().is_some());
         made.undo();
         child.wait().expect("it is a child of ours");
-        assert_eq!(made.remains(), None);
-        assert!(
-            HostChange::Link("lo".to_owned()).remains().is_some_and(|text| text.contains("lo"))
-        );
+        assert_eq!(made.leftover(), None);
+        assert!(HostChange::Link("lo".to_owned()).leftover().is_some_and(|text| text.contains("lo")));
     }
 
     #[test]
-    fn runs_heal_and_choose_in_turn() {
-        let folder = folder("ledger-turn");
-        let held = turn(&folder).expect("nobody holds it");
-        let again = File::options().append(true).open(folder.join(LOCK)).expect("it is there");
+    fn cleanup_and_address_allocation_are_serialized() {
+        let folder = temp_folder("ledger-turn");
+        let held = lock_host(&folder).expect("nobody holds it");
+        let again = File::options().append(true).open(folder.join(LOCK_FILE)).expect("it is there");
         let asked = rustix::fs::flock(&again, rustix::fs::FlockOperation::NonBlockingLockShared);
         assert_eq!(asked, Err(rustix::io::Errno::WOULDBLOCK));
         drop(held);
-        drop(turn(&folder).expect("it is free again"));
+        drop(lock_host(&folder).expect("it is free again"));
         fs::remove_dir_all(folder).expect("it can be removed");
     }
 }

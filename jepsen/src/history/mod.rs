@@ -12,7 +12,7 @@
 //! of the run on one monotonic clock: an invocation is stamped before its first byte is sent, a
 //! completion after the last byte of the response is read.
 //!
-//! Written by a `Recorder`, read back as a [`History`] of operations.
+//! Written by a `HistoryRecorder`, read back as a [`OperationHistory`] of operations.
 
 use std::fmt;
 use std::str::FromStr;
@@ -22,33 +22,35 @@ use serde::{Deserialize, Serialize};
 mod operations;
 mod recorder;
 
-pub(crate) use operations::{Fault, HistoryError, KeyId, Moment, Outcome, faults, read};
-pub use operations::{History, Operation, Pairing};
-pub(crate) use recorder::{Begun, Call, End, Recorder, Stopwatch};
+pub use operations::{ClientOperation, EventPairer, OperationHistory};
+pub(crate) use operations::{
+    EventTime, FaultInterval, KeyId, OperationOutcome, ReadHistoryError, collect_faults, read_history_file,
+};
+pub(crate) use recorder::{Completion, HistoryRecorder, Invocation, PendingInvocation, Stopwatch};
 
 /// One line of a history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Event {
+pub struct HistoryEvent {
     /// Its index in the history, from 0.
     pub index: u64,
     /// When it was noted, in nanoseconds since the run began, by one monotonic clock.
     #[serde(rename = "time")]
     pub time_ns: u64,
     /// Who does it.
-    pub process: Process,
+    pub process: HistoryProcess,
     /// Which part of an operation it is.
     #[serde(rename = "type")]
-    pub kind: Kind,
+    pub kind: HistoryEventType,
     /// What is done.
     #[serde(rename = "f")]
-    pub function: Function,
+    pub function: OperationFunction,
     /// The key it is done to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// On an `invoke` what is asked for, on an `ok` what was answered. On a `fail` of a condition that did not
     /// hold: what the key is instead.
     #[serde(flatten)]
-    pub answer: Answer,
+    pub answer: EventPayload,
     /// Why it is a `fail` or an `info`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
@@ -58,18 +60,18 @@ pub struct Event {
     pub fault: Option<serde_json::Value>,
     /// Of a comparison: the replicas of the shard that were asked, at about the same time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replicas: Option<Vec<Replica>>,
+    pub replicas: Option<Vec<ReplicaHashReport>>,
 }
 
 /// The arguments of a request, or the result and metadata of a response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Answer {
+pub struct EventPayload {
     /// What was read, or what is written.
-    pub value: Value,
+    pub value: HistoryValue,
     /// What a read asks for, or what its answer promises.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub mode: Option<Mode>,
+    pub mode: Option<ReadMode>,
     /// How long the key is to live, in milliseconds; of an answer, how long it still lives.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
@@ -88,7 +90,7 @@ pub struct Answer {
     pub applied: Option<u64>,
     /// The term of the answer.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub term: Option<Term>,
+    pub term: Option<ObservedTerm>,
     /// The shard's own clock as of the answer, in Unix milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_time_ms: Option<u64>,
@@ -97,15 +99,15 @@ pub struct Answer {
     pub staleness_ms: Option<u64>,
     /// Of a page of a list: what else it says.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub page: Option<Page>,
+    pub page: Option<ListPageInfo>,
     /// Accounts of a bank: on the `invoke` of a transfer what is to be in them, on an answer what was read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub accounts: Vec<Account>,
+    pub accounts: Vec<BankAccount>,
 }
 
 /// What a page of a list says beside its keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Page {
+pub struct ListPageInfo {
     /// Whether there is another after it.
     pub(crate) more: bool,
     /// The shards that it comes from, each with its count of mutations as of the page.
@@ -114,7 +116,7 @@ pub struct Page {
 
 /// An account of a bank, and what is in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Account {
+pub struct BankAccount {
     pub(crate) account: u32,
     /// What is in it. It is never less than nothing, unless something is wrong.
     pub(crate) balance: i64,
@@ -126,11 +128,11 @@ pub struct Account {
 
 /// What a replica said of its state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Replica {
+pub struct ReplicaHashReport {
     pub(crate) node: u32,
     /// The last entry that it has applied, and the term of that: `None` if it did not say.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) as_of: Option<(u64, Term)>,
+    pub(crate) as_of: Option<(u64, ObservedTerm)>,
     /// The hash of its state as of that entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) hash: Option<String>,
@@ -139,18 +141,18 @@ pub struct Replica {
 /// Who does something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(untagged)]
-pub enum Process {
+pub enum HistoryProcess {
     /// A client, which does one thing at a time. Its number is not used again after an operation that ended in
     /// `info`.
     Client(u64),
     /// The harness itself.
-    Harness(Part),
+    Harness(HarnessComponent),
 }
 
 /// A part of the harness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Part {
+pub enum HarnessComponent {
     /// The fault injector.
     Nemesis,
     /// The poller of replica state.
@@ -160,7 +162,7 @@ pub enum Part {
 /// Which part of an operation an event is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Kind {
+pub enum HistoryEventType {
     /// The invocation.
     Invoke,
     /// Completed: it took effect.
@@ -174,7 +176,7 @@ pub enum Kind {
 /// What is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Function {
+pub enum OperationFunction {
     /// Reads a key; the value is null if there is no such key.
     Read,
     /// Stores a value.
@@ -208,7 +210,7 @@ pub enum Function {
     Enqueue,
     /// Pops the first item of a queue; the value is null if it is empty.
     Dequeue,
-    /// Injects a fault, until [`Function::Heal`].
+    /// Injects a fault, until [`OperationFunction::Heal`].
     Fault,
     /// Repairs what was broken.
     Heal,
@@ -218,23 +220,16 @@ pub enum Function {
     End,
 }
 
-impl Function {
+impl OperationFunction {
     /// Returns whether its value is a result rather than an argument.
-    pub fn reads(self) -> bool {
+    pub fn is_read(self) -> bool {
         matches!(
             self,
-            Self::Read
-                | Self::ReadAll
-                | Self::List
-                | Self::Increment
-                | Self::Count
-                | Self::Range
-                | Self::Dequeue
+            Self::Read | Self::ReadAll | Self::List | Self::Increment | Self::Count | Self::Range | Self::Dequeue
         )
     }
 
-    /// Returns what it is called, here and in histories.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Read => "read",
             Self::Write => "write",
@@ -261,11 +256,11 @@ impl Function {
 
 /// What is written or was read. Values are unique in a run, so that each says which write it is of.
 ///
-/// A pair and a list of two look alike in JSON: a value is a list unless it holds a null, and [`Pairing`] knows
+/// A pair and a list of two look alike in JSON: a value is a list unless it holds a null, and [`EventPairer`] knows
 /// by the function what is meant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
-pub enum Value {
+pub enum HistoryValue {
     /// Nothing: there is no such key.
     #[default]
     Null,
@@ -280,7 +275,7 @@ pub enum Value {
 /// What a read asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Mode {
+pub enum ReadMode {
     /// It reflects every write that was acknowledged before it began.
     Linearizable,
     /// The same, as long as the clocks of two nodes run at nearly the same rate.
@@ -292,45 +287,43 @@ pub enum Mode {
 /// The term of an answer: `5.2` is term 5, led by node 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Term {
+pub struct ObservedTerm {
     /// The term.
     pub number: u64,
     /// The node that leads in it.
     pub node: u32,
 }
 
-/// A term is not written as `term.node`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("\"{0}\" is no term: it has the form 5.2, term and node")]
-pub struct TermError(String);
+pub struct ParseTermError(String);
 
-impl FromStr for Term {
-    type Err = TermError;
+impl FromStr for ObservedTerm {
+    type Err = ParseTermError;
 
-    fn from_str(text: &str) -> Result<Self, TermError> {
+    fn from_str(text: &str) -> Result<Self, ParseTermError> {
         let parts = text.split_once('.');
-        let parsed = parts.and_then(|(number, node)| {
-            Some(Self { number: number.parse().ok()?, node: node.parse().ok()? })
-        });
-        parsed.ok_or_else(|| TermError(text.to_owned()))
+        let parsed =
+            parts.and_then(|(number, node)| Some(Self { number: number.parse().ok()?, node: node.parse().ok()? }));
+        parsed.ok_or_else(|| ParseTermError(text.to_owned()))
     }
 }
 
-impl TryFrom<String> for Term {
-    type Error = TermError;
+impl TryFrom<String> for ObservedTerm {
+    type Error = ParseTermError;
 
-    fn try_from(text: String) -> Result<Self, TermError> {
+    fn try_from(text: String) -> Result<Self, ParseTermError> {
         text.parse()
     }
 }
 
-impl From<Term> for String {
-    fn from(term: Term) -> Self {
+impl From<ObservedTerm> for String {
+    fn from(term: ObservedTerm) -> Self {
         term.to_string()
     }
 }
 
-impl fmt::Display for Term {
+impl fmt::Display for ObservedTerm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.number, self.node)
     }
@@ -343,47 +336,47 @@ mod tests {
 
     use super::*;
 
-    fn event(line: &str) -> Event {
+    fn parse_event(line: &str) -> HistoryEvent {
         serde_json::from_str(line).expect("a good line")
     }
 
-    fn directory() -> tempfile::TempDir {
+    fn temp_dir() -> tempfile::TempDir {
         tempfile::tempdir().expect("there is room for a file")
     }
 
-    fn written(directory: &tempfile::TempDir, text: &str) -> PathBuf {
+    fn write_history_file(directory: &tempfile::TempDir, text: &str) -> PathBuf {
         let path = directory.path().join("history.jsonl");
         fs::write(&path, text).expect("there is room for a file");
         path
     }
 
-    fn line(index: u64, process: u64, rest: &str) -> String {
+    fn event_line(index: u64, process: u64, rest: &str) -> String {
         format!("{{\"index\":{index},\"time\":1{index},\"process\":{process},{rest}}}\n")
     }
 
     const INVOKE: &str = r#""type":"invoke","f":"read","key":"k""#;
 
     #[track_caller]
-    fn complains(lines: &[String], expected: &str) {
-        let directory = directory();
-        let error = read(&written(&directory, &lines.concat())).expect_err("it is misuse");
+    fn assert_history_error(lines: &[String], expected: &str) {
+        let directory = temp_dir();
+        let error = read_history_file(&write_history_file(&directory, &lines.concat())).expect_err("it is misuse");
         assert!(error.to_string().contains(expected), "{error}");
     }
 
     #[test]
     fn value_is_interpreted_by_its_function() {
         let cases = [
-            (r#""f":"read","value":null"#, Value::Null),
-            (r#""f":"read","value":7"#, Value::One(7)),
-            (r#""f":"cas","value":[1,2]"#, Value::Pair(Some(1), 2)),
-            (r#""f":"cas","value":[null,2]"#, Value::Pair(None, 2)),
-            (r#""f":"read-all","value":[1,2]"#, Value::Many(vec![1, 2])),
-            (r#""f":"read-all","value":[]"#, Value::Many(vec![])),
+            (r#""f":"read","value":null"#, HistoryValue::Null),
+            (r#""f":"read","value":7"#, HistoryValue::One(7)),
+            (r#""f":"cas","value":[1,2]"#, HistoryValue::Pair(Some(1), 2)),
+            (r#""f":"cas","value":[null,2]"#, HistoryValue::Pair(None, 2)),
+            (r#""f":"read-all","value":[1,2]"#, HistoryValue::Many(vec![1, 2])),
+            (r#""f":"read-all","value":[]"#, HistoryValue::Many(vec![])),
         ];
         for (members, value) in cases {
             let line = format!(r#"{{"index":0,"time":1,"process":3,"type":"invoke",{members}}}"#);
-            assert_eq!(serde_json::to_string(&event(&line)).expect("it is plain data"), line);
-            let history = read(&written(&directory(), &format!("{line}\n"))).expect(&line);
+            assert_eq!(serde_json::to_string(&parse_event(&line)).expect("it is plain data"), line);
+            let history = read_history_file(&write_history_file(&temp_dir(), &format!("{line}\n"))).expect(&line);
             assert_eq!(history.operations[0].value, value, "{line}");
         }
         for members in [
@@ -394,125 +387,136 @@ mod tests {
             r#""f":"read-all","value":[null,2]"#,
         ] {
             let line = format!(r#"{{"index":0,"time":1,"process":3,"type":"invoke",{members}}}"#);
-            assert!(read(&written(&directory(), &format!("{line}\n"))).is_err(), "{line}");
+            assert!(read_history_file(&write_history_file(&temp_dir(), &format!("{line}\n"))).is_err(), "{line}");
         }
     }
 
     #[test]
-    fn processes_and_terms_have_names() {
+    fn process_names_and_terms_round_trip() {
         let line = r#"{"index":4,"time":1,"process":"nemesis","type":"info","f":"fault","value":null,"fault":{"name":"kill"}}"#;
-        assert_eq!(event(line).process, Process::Harness(Part::Nemesis));
-        assert_eq!(serde_json::to_string(&event(line)).expect("it is plain data"), line);
+        assert_eq!(parse_event(line).process, HistoryProcess::Harness(HarnessComponent::Nemesis));
+        assert_eq!(serde_json::to_string(&parse_event(line)).expect("it is plain data"), line);
         let line = line.replace("nemesis", "somebody");
-        assert!(serde_json::from_str::<Event>(&line).is_err());
-        assert_eq!("5.2".parse(), Ok(Term { number: 5, node: 2 }));
-        assert_eq!(Term { number: 5, node: 2 }.to_string(), "5.2");
+        assert!(serde_json::from_str::<HistoryEvent>(&line).is_err());
+        assert_eq!("5.2".parse(), Ok(ObservedTerm { number: 5, node: 2 }));
+        assert_eq!(ObservedTerm { number: 5, node: 2 }.to_string(), "5.2");
         for bad in ["5", "5.", ".2", "5.2.1", "-5.2"] {
-            assert!(bad.parse::<Term>().is_err(), "{bad}");
+            assert!(bad.parse::<ObservedTerm>().is_err(), "{bad}");
         }
     }
 
     #[test]
     fn recorded_history_is_read_back() {
-        let directory = directory();
+        let directory = temp_dir();
         let path = directory.path().join("history.jsonl");
-        let recorder = Recorder::create(&path).expect("a new file");
+        let recorder = HistoryRecorder::create(&path).expect("a new file");
         let call = |process, function, value| {
-            let asked = Answer { value, node: Some(1), ..Answer::default() };
-            Call { process, function, key: Some("k".to_owned()), asked }
+            let request = EventPayload { value, node: Some(1), ..EventPayload::default() };
+            Invocation { process, function, key: Some("k".to_owned()), request }
         };
-        let write = recorder.invoke(call(1, Function::Write, Value::One(7)));
-        let cas = recorder.invoke(call(2, Function::Cas, Value::Pair(Some(7), 8)));
-        recorder.nemesis(Kind::Info, Function::Fault, serde_json::json!({"name": "kill"}));
-        let answer = Answer {
-            value: Value::One(7),
-            revision: Some(3),
-            term: Some(Term { number: 5, node: 2 }),
-            ..Answer::default()
-        };
-        recorder.complete(write, End::Ok(answer.clone()));
-        recorder.complete(cas, End::Info("timeout".to_owned()));
-        let _open = recorder.invoke(call(3, Function::Read, Value::Null));
-        let mut swap = call(4, Function::Cas, Value::Pair(Some(7), 9));
-        swap.asked.revision = Some(3);
-        let now =
-            Answer { revision: Some(4), applied: Some(5), value: Value::Null, ..answer.clone() };
-        recorder.complete(recorder.invoke(swap), End::Refused("412".to_owned(), now));
-        recorder.compare(2, vec![Replica { node: 3, as_of: None, hash: None }]);
-        assert_eq!(recorder.finish().expect("it was written"), 9);
-        assert!(Recorder::create(&path).is_err(), "a history is not written over");
-
-        let history = read(&path).expect("it was written so");
-        let [write, cas, open, swap] = &history.operations[..] else { panic!("{history:?}") };
-        assert_eq!((history.events, history.faults.len(), history.cut_bytes), (9, 1, None));
-        assert_eq!((history.comparisons.len(), history.comparisons[0].answer.shard), (1, Some(2)));
-        assert_eq!((swap.counts_on, swap.error(), swap.answer()), (Some(3), Some("412"), None));
-        assert_eq!(
-            swap.response().map(|(_, told)| (told.revision, told.applied)),
-            Some((Some(4), Some(5)))
+        let write = recorder.invoke(call(1, OperationFunction::Write, HistoryValue::One(7)));
+        let cas = recorder.invoke(call(2, OperationFunction::Cas, HistoryValue::Pair(Some(7), 8)));
+        recorder.record_nemesis_event(
+            HistoryEventType::Info,
+            OperationFunction::Fault,
+            serde_json::json!({"name": "kill"}),
         );
-        assert_eq!(write.answer(), Some(&answer));
+        let response = EventPayload {
+            value: HistoryValue::One(7),
+            revision: Some(3),
+            term: Some(ObservedTerm { number: 5, node: 2 }),
+            ..EventPayload::default()
+        };
+        recorder.complete(write, Completion::Ok(response.clone()));
+        recorder.complete(cas, Completion::Info("timeout".to_owned()));
+        let _open = recorder.invoke(call(3, OperationFunction::Read, HistoryValue::Null));
+        let mut swap = call(4, OperationFunction::Cas, HistoryValue::Pair(Some(7), 9));
+        swap.request.revision = Some(3);
+        let now = EventPayload { revision: Some(4), applied: Some(5), value: HistoryValue::Null, ..response.clone() };
+        recorder.complete(recorder.invoke(swap), Completion::Refused("412".to_owned(), now));
+        recorder.record_replica_hashes(2, vec![ReplicaHashReport { node: 3, as_of: None, hash: None }]);
+        assert_eq!(recorder.finish().expect("it was written"), 9);
+        assert!(HistoryRecorder::create(&path).is_err(), "a history is not written over");
+
+        let history = read_history_file(&path).expect("it was written so");
+        let [write, cas, open, swap] = &history.operations[..] else { panic!("{history:?}") };
+        assert_eq!((history.event_count, history.faults.len(), history.truncated_bytes), (9, 1, None));
+        assert_eq!((history.comparisons.len(), history.comparisons[0].answer.shard), (1, Some(2)));
+        assert_eq!((swap.expected_version, swap.error(), swap.ok_payload()), (Some(3), Some("412"), None));
+        assert_eq!(swap.response().map(|(_, told)| (told.revision, told.applied)), Some((Some(4), Some(5))));
+        assert_eq!(write.ok_payload(), Some(&response));
         assert_eq!((write.call.index, write.end_index()), (0, 3));
-        assert_eq!((cas.end_index(), cas.end().map(|end| end.index)), (u64::MAX, Some(4)));
-        assert_eq!((cas.value.clone(), cas.error()), (Value::Pair(Some(7), 8), Some("timeout")));
-        assert_eq!((open.end_index(), open.end()), (u64::MAX, None));
-        assert_eq!(history.key(write.key.expect("it has one")), "k");
+        assert_eq!((cas.end_index(), cas.end_time().map(|end| end.index)), (u64::MAX, Some(4)));
+        assert_eq!((cas.value.clone(), cas.error()), (HistoryValue::Pair(Some(7), 8), Some("timeout")));
+        assert_eq!((open.end_index(), open.end_time()), (u64::MAX, None));
+        assert_eq!(history.key_name(write.key.expect("it has one")), "k");
     }
 
     #[test]
-    fn clients_at_once_leave_one_order() {
-        let directory = directory();
+    fn concurrent_clients_produce_one_event_order() {
+        let directory = temp_dir();
         let path = directory.path().join("history.jsonl");
-        let recorder = Recorder::create(&path).expect("a new file");
+        let recorder = HistoryRecorder::create(&path).expect("a new file");
         std::thread::scope(|scope| {
             for process in 0..8 {
                 let recorder = &recorder;
                 scope.spawn(move || {
                     for value in 0..500 {
-                        let asked = Answer { value: Value::One(value), ..Answer::default() };
-                        let function = Function::Write;
-                        let call = Call { process, function, key: None, asked };
+                        let request = EventPayload { value: HistoryValue::One(value), ..EventPayload::default() };
+                        let function = OperationFunction::Write;
+                        let call = Invocation { process, function, key: None, request };
                         let begun = recorder.invoke(call);
-                        recorder.complete(begun, End::Ok(Answer::default()));
+                        recorder.complete(begun, Completion::Ok(EventPayload::default()));
                     }
                 });
             }
         });
         drop(recorder);
-        let history = read(&path).expect("indices are without a gap, times never go back");
-        assert_eq!((history.events, history.operations.len()), (8_000, 4_000));
+        let history = read_history_file(&path).expect("indices are without a gap, times never go back");
+        assert_eq!((history.event_count, history.operations.len()), (8_000, 4_000));
     }
 
     #[test]
     fn unfinished_last_line_is_dropped_and_reported() {
-        let directory = directory();
-        let whole = line(0, 1, INVOKE);
-        let history = read(&written(&directory, &format!("{whole}{{\"index\":1,"))).expect("cut");
-        assert_eq!((history.events, history.cut_bytes), (1, Some(11)));
-        let history = read(&written(&directory, whole.trim_end())).expect("whole, but for its end");
-        assert_eq!((history.events, history.cut_bytes), (1, None));
-        complains(&["{\"index\":0,\n".to_owned(), line(1, 1, INVOKE)], "line 1: ");
-        let error = read(&directory.path().join("nothing")).expect_err("there is no such file");
+        let directory = temp_dir();
+        let whole = event_line(0, 1, INVOKE);
+        let history =
+            read_history_file(&write_history_file(&directory, &format!("{whole}{{\"index\":1,"))).expect("cut");
+        assert_eq!((history.event_count, history.truncated_bytes), (1, Some(11)));
+        let history =
+            read_history_file(&write_history_file(&directory, whole.trim_end())).expect("whole, but for its end");
+        assert_eq!((history.event_count, history.truncated_bytes), (1, None));
+        assert_history_error(&["{\"index\":0,\n".to_owned(), event_line(1, 1, INVOKE)], "line 1: ");
+        let error = read_history_file(&directory.path().join("nothing")).expect_err("there is no such file");
         assert!(error.to_string().contains("nothing"), "{error}");
     }
 
     #[test]
-    fn misuse_is_an_error_with_its_line() {
+    fn malformed_history_errors_name_the_line() {
         let ok = r#""type":"ok","f":"read","key":"k""#;
-        complains(&[line(0, 1, INVOKE), line(1, 1, INVOKE)], "line 2: process 1 invokes while");
-        complains(&[line(0, 1, ok)], "line 1: process 1 completes what it did not");
-        complains(
-            &[line(0, 1, INVOKE), line(1, 1, ok), line(2, 1, ok)],
+        assert_history_error(&[event_line(0, 1, INVOKE), event_line(1, 1, INVOKE)], "line 2: process 1 invokes while");
+        assert_history_error(&[event_line(0, 1, ok)], "line 1: process 1 completes what it did not");
+        assert_history_error(
+            &[event_line(0, 1, INVOKE), event_line(1, 1, ok), event_line(2, 1, ok)],
             "line 3: process 1 completes",
         );
         let info = r#""type":"info","f":"read","key":"k""#;
-        complains(&[line(0, 1, INVOKE), line(1, 1, info), line(2, 1, INVOKE)], "ended in info");
+        assert_history_error(
+            &[event_line(0, 1, INVOKE), event_line(1, 1, info), event_line(2, 1, INVOKE)],
+            "ended in info",
+        );
         let other = r#""type":"ok","f":"write","key":"k""#;
-        complains(&[line(0, 1, INVOKE), line(1, 1, other)], "line 2: process 1 completes another");
+        assert_history_error(
+            &[event_line(0, 1, INVOKE), event_line(1, 1, other)],
+            "line 2: process 1 completes another",
+        );
         let other = r#""type":"ok","f":"read","key":"other""#;
-        complains(&[line(0, 1, INVOKE), line(1, 1, other)], "line 2: process 1 completes another");
-        complains(&[line(0, 1, INVOKE), line(2, 1, ok)], "line 2: index 2 where 1 is due");
+        assert_history_error(
+            &[event_line(0, 1, INVOKE), event_line(1, 1, other)],
+            "line 2: process 1 completes another",
+        );
+        assert_history_error(&[event_line(0, 1, INVOKE), event_line(2, 1, ok)], "line 2: index 2 where 1 is due");
         let back = r#"{"index":1,"time":0,"process":2,"type":"invoke","f":"read"}"#;
-        complains(&[line(0, 1, INVOKE), format!("{back}\n")], "line 2: its time 0 is before");
+        assert_history_error(&[event_line(0, 1, INVOKE), format!("{back}\n")], "line 2: its time 0 is before");
     }
 }

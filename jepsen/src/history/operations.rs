@@ -7,55 +7,54 @@ use std::io::{self, BufRead, BufReader};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use super::{Account, Answer, Event, Function, Kind, Mode, Part, Process, Value};
+use super::{
+    BankAccount, EventPayload, HarnessComponent, HistoryEvent, HistoryEventType, HistoryProcess, HistoryValue,
+    OperationFunction, ReadMode,
+};
 
 /// A whole history, as operations in the order of their invocations.
 #[derive(Clone, Debug, Default)]
-pub struct History {
-    /// What clients did.
-    pub operations: Vec<Operation>,
-    /// The names of the keys; operations know them by their place here.
+pub struct OperationHistory {
+    pub operations: Vec<ClientOperation>,
+    /// The names of the keys, indexed by [`KeyId`].
     pub(crate) keys: Vec<String>,
     /// What the nemesis did, event by event.
-    pub(crate) faults: Vec<Event>,
-    /// What replicas said of their states, event by event.
-    pub(crate) comparisons: Vec<Event>,
-    pub(crate) events: u64,
+    pub(crate) faults: Vec<HistoryEvent>,
+    /// The replicas' state hash reports.
+    pub(crate) comparisons: Vec<HistoryEvent>,
+    pub(crate) event_count: u64,
     pub(crate) last_ns: u64,
     /// How many bytes of an unfinished last line were cut.
-    pub(crate) cut_bytes: Option<usize>,
-    /// Whether its last line is the mark of its end.
-    pub(crate) ended: bool,
+    pub(crate) truncated_bytes: Option<usize>,
+    pub(crate) has_end_marker: bool,
 }
 
-/// A key, by its place in [`History::keys`].
+/// An index into [`OperationHistory::keys`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct KeyId(pub(crate) u32);
 
-/// Something a client did.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Operation {
+pub struct ClientOperation {
     pub(crate) process: u64,
-    pub(crate) function: Function,
+    pub(crate) function: OperationFunction,
     pub(crate) key: Option<KeyId>,
-    /// What it was to write.
-    pub(crate) value: Value,
-    /// What it asked for, if it is a read.
-    pub(crate) mode: Option<Mode>,
+    /// The value to write.
+    pub(crate) value: HistoryValue,
+    /// The requested consistency, if it is a read.
+    pub(crate) mode: Option<ReadMode>,
     pub(crate) ttl_ms: Option<u64>,
     /// The node that was asked.
     pub(crate) node: Option<u32>,
     /// The version that a compare-and-swap expects, if given; none for an absent key.
-    pub(crate) counts_on: Option<u64>,
-    /// What was to be in accounts.
-    pub(crate) accounts: Vec<Account>,
-    /// When it was invoked.
-    pub(crate) call: Moment,
-    pub(crate) outcome: Outcome,
+    pub(crate) expected_version: Option<u64>,
+    /// The account values to write.
+    pub(crate) accounts: Vec<BankAccount>,
+    pub(crate) call: EventTime,
+    pub(crate) outcome: OperationOutcome,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Moment {
+pub(crate) struct EventTime {
     /// The index. It is unique, so it orders events with equal times.
     pub(crate) index: u64,
     /// Nanoseconds since the run began.
@@ -63,20 +62,19 @@ pub(crate) struct Moment {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum OperationOutcome {
     /// It was done, before this moment.
-    Ok(Moment, Box<Answer>),
-    /// It was not done and never will be. If it was a condition that did not hold: what the key is
-    /// instead, which is as good as a read.
-    Fail(Moment, Box<str>, Option<Box<Answer>>),
+    Ok(EventTime, Box<EventPayload>),
+    /// It was not applied and never will be. A failed condition holds the key's actual state, which counts as a read.
+    Fail(EventTime, Box<str>, Option<Box<EventPayload>>),
     /// It may have been done, or may be at any time since it was invoked: its client stopped
     /// waiting then, or the history ends before it did.
-    Open(Option<Moment>, Box<str>),
+    Open(Option<EventTime>, Box<str>),
 }
 
-impl Outcome {
+impl OperationOutcome {
     /// Returns the type of its completion in a history: `ok`, `fail` or `info`.
-    pub(crate) fn word(&self) -> &'static str {
+    pub(crate) fn completion_type(&self) -> &'static str {
         match self {
             Self::Ok(..) => "ok",
             Self::Fail(..) => "fail",
@@ -85,118 +83,117 @@ impl Outcome {
     }
 }
 
-impl Operation {
-    /// The answer, if it was done.
-    pub(crate) fn answer(&self) -> Option<&Answer> {
+impl ClientOperation {
+    /// `None` unless it succeeded.
+    pub(crate) fn ok_payload(&self) -> Option<&EventPayload> {
         match &self.outcome {
-            Outcome::Ok(_, answer) => Some(answer),
-            Outcome::Fail(..) | Outcome::Open(..) => None,
+            OperationOutcome::Ok(_, response) => Some(response),
+            OperationOutcome::Fail(..) | OperationOutcome::Open(..) => None,
         }
     }
 
     /// The response and its time, for a success or a failed condition.
-    pub(crate) fn response(&self) -> Option<(Moment, &Answer)> {
+    pub(crate) fn response(&self) -> Option<(EventTime, &EventPayload)> {
         match &self.outcome {
-            Outcome::Ok(moment, answer) | Outcome::Fail(moment, _, Some(answer)) => {
+            OperationOutcome::Ok(moment, answer) | OperationOutcome::Fail(moment, _, Some(answer)) => {
                 Some((*moment, answer))
             }
-            Outcome::Fail(_, _, None) | Outcome::Open(..) => None,
+            OperationOutcome::Fail(_, _, None) | OperationOutcome::Open(..) => None,
         }
     }
 
     /// The index by which it took effect, if it did: `u64::MAX` if it is open.
     pub(crate) fn end_index(&self) -> u64 {
         match &self.outcome {
-            Outcome::Ok(moment, _) | Outcome::Fail(moment, ..) => moment.index,
-            Outcome::Open(..) => u64::MAX,
+            OperationOutcome::Ok(moment, _) | OperationOutcome::Fail(moment, ..) => moment.index,
+            OperationOutcome::Open(..) => u64::MAX,
         }
     }
 
     /// When its client stopped waiting.
-    pub(crate) fn end(&self) -> Option<Moment> {
+    pub(crate) fn end_time(&self) -> Option<EventTime> {
         match &self.outcome {
-            Outcome::Ok(moment, _) | Outcome::Fail(moment, ..) => Some(*moment),
-            Outcome::Open(moment, _) => *moment,
+            OperationOutcome::Ok(moment, _) | OperationOutcome::Fail(moment, ..) => Some(*moment),
+            OperationOutcome::Open(moment, _) => *moment,
         }
     }
 
-    /// Why it was not done, or why nobody knows.
+    /// Why it failed, or why its outcome is unknown.
     pub(crate) fn error(&self) -> Option<&str> {
         match &self.outcome {
-            Outcome::Ok(..) => None,
-            Outcome::Fail(_, error, _) | Outcome::Open(_, error) => Some(error),
+            OperationOutcome::Ok(..) => None,
+            OperationOutcome::Fail(_, error, _) | OperationOutcome::Open(_, error) => Some(error),
         }
     }
 }
 
-impl History {
-    pub(crate) fn key(&self, KeyId(id): KeyId) -> &str {
+impl OperationHistory {
+    pub(crate) fn key_name(&self, KeyId(id): KeyId) -> &str {
         &self.keys[id as usize]
     }
 }
 
 /// Why events do not make up operations.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum PairingError {
+pub enum EventPairingError {
     #[error("index {index} where {expected} is due: lines are missing, doubled or out of order")]
     Index { index: u64, expected: u64 },
     #[error("its time {time_ns} is before that of the line above, {before_ns}")]
     Time { time_ns: u64, before_ns: u64 },
     #[error("process {process} invokes while its last operation has not ended")]
-    Busy { process: u64 },
+    OverlappingOperations { process: u64 },
     #[error("process {process} invokes although an operation of it ended in info")]
     Crashed { process: u64 },
     #[error("process {process} completes what it did not invoke")]
-    Idle { process: u64 },
+    CompletionWithoutInvoke { process: u64 },
     #[error("process {process} completes another operation than the one it invoked")]
     Mismatch { process: u64 },
     #[error("a cas has a pair of values")]
-    Pair,
+    MissingPair,
     #[error("only a cas has a null in a list")]
-    NoPair,
+    UnexpectedPair,
     #[error("more than 2^32 keys")]
-    Keys,
+    TooManyKeys,
 }
 
-/// Makes operations of events, one by one.
 #[derive(Debug, Default)]
-pub struct Pairing {
-    history: History,
+pub struct EventPairer {
+    history: OperationHistory,
     ids: BTreeMap<String, KeyId>,
-    clients: BTreeMap<u64, Client>,
+    clients: BTreeMap<u64, HistoryClientState>,
 }
 
-/// What a client is up to.
 #[derive(Clone, Copy, Debug)]
-enum Client {
-    /// It waits for the end of the operation at this place.
-    Waits(usize),
-    /// Its last operation ended.
+enum HistoryClientState {
+    /// Holds the index of its pending operation.
+    Pending(usize),
     Idle,
     /// Its last operation may never end.
     Crashed,
 }
 
-impl Pairing {
-    /// Takes the next event.
-    pub fn take(&mut self, mut event: Event) -> Result<(), PairingError> {
-        let (expected, before_ns) = (self.history.events, self.history.last_ns);
+impl EventPairer {
+    pub fn add_event(&mut self, mut event: HistoryEvent) -> Result<(), EventPairingError> {
+        let (expected, before_ns) = (self.history.event_count, self.history.last_ns);
         if event.index != expected {
-            return Err(PairingError::Index { index: event.index, expected });
+            return Err(EventPairingError::Index { index: event.index, expected });
         }
         if event.time_ns < before_ns {
-            return Err(PairingError::Time { time_ns: event.time_ns, before_ns });
+            return Err(EventPairingError::Time { time_ns: event.time_ns, before_ns });
         }
-        event.answer.value = by_function(event.function, event.answer.value)?;
-        self.history.events += 1;
+        event.answer.value = value_for_function(event.function, event.answer.value)?;
+        self.history.event_count += 1;
         self.history.last_ns = event.time_ns;
-        self.history.ended = event.function == Function::End;
+        self.history.has_end_marker = event.function == OperationFunction::End;
         match (event.process, event.kind) {
-            _ if self.history.ended => {}
-            (Process::Harness(Part::Nemesis), _) => self.history.faults.push(event),
-            (Process::Harness(Part::Observer), _) => self.history.comparisons.push(event),
-            (Process::Client(process), Kind::Invoke) => self.invoke(process, event)?,
-            (Process::Client(process), Kind::Ok | Kind::Fail | Kind::Info) => {
+            _ if self.history.has_end_marker => {}
+            (HistoryProcess::Harness(HarnessComponent::Nemesis), _) => self.history.faults.push(event),
+            (HistoryProcess::Harness(HarnessComponent::Observer), _) => self.history.comparisons.push(event),
+            (HistoryProcess::Client(process), HistoryEventType::Invoke) => self.invoke(process, event)?,
+            (
+                HistoryProcess::Client(process),
+                HistoryEventType::Ok | HistoryEventType::Fail | HistoryEventType::Info,
+            ) => {
                 self.complete(process, event)?;
             }
         }
@@ -204,30 +201,30 @@ impl Pairing {
     }
 
     /// Records that the last line was unfinished.
-    pub(crate) fn cut(&mut self, bytes: usize) {
-        self.history.cut_bytes = Some(bytes);
+    pub(crate) fn mark_truncated(&mut self, bytes: usize) {
+        self.history.truncated_bytes = Some(bytes);
     }
 
     /// Returns the operations. Those without an end stay open.
-    pub fn finish(self) -> History {
+    pub fn finish(self) -> OperationHistory {
         self.history
     }
 
-    fn invoke(&mut self, process: u64, event: Event) -> Result<(), PairingError> {
-        let waits = Client::Waits(self.history.operations.len());
+    fn invoke(&mut self, process: u64, event: HistoryEvent) -> Result<(), EventPairingError> {
+        let waits = HistoryClientState::Pending(self.history.operations.len());
         match self.clients.entry(process) {
             Entry::Vacant(entry) => {
                 entry.insert(waits);
             }
             Entry::Occupied(mut entry) => match entry.get() {
-                Client::Waits(_) => return Err(PairingError::Busy { process }),
-                Client::Crashed => return Err(PairingError::Crashed { process }),
-                Client::Idle => *entry.get_mut() = waits,
+                HistoryClientState::Pending(_) => return Err(EventPairingError::OverlappingOperations { process }),
+                HistoryClientState::Crashed => return Err(EventPairingError::Crashed { process }),
+                HistoryClientState::Idle => *entry.get_mut() = waits,
             },
         }
-        let key = event.key.map(|name| self.key(name)).transpose()?;
-        let Answer { value, mode, ttl_ms, node, revision, accounts, .. } = event.answer;
-        self.history.operations.push(Operation {
+        let key = event.key.map(|name| self.intern_key(name)).transpose()?;
+        let EventPayload { value, mode, ttl_ms, node, revision, accounts, .. } = event.answer;
+        self.history.operations.push(ClientOperation {
             process,
             function: event.function,
             key,
@@ -235,44 +232,45 @@ impl Pairing {
             mode,
             ttl_ms,
             node,
-            counts_on: revision,
+            expected_version: revision,
             accounts,
-            call: Moment { index: event.index, time_ns: event.time_ns },
-            outcome: Outcome::Open(None, "no end was noted".into()),
+            call: EventTime { index: event.index, time_ns: event.time_ns },
+            outcome: OperationOutcome::Open(None, "no end was noted".into()),
         });
         Ok(())
     }
 
-    fn complete(&mut self, process: u64, event: Event) -> Result<(), PairingError> {
+    fn complete(&mut self, process: u64, event: HistoryEvent) -> Result<(), EventPairingError> {
         let client = self.clients.get_mut(&process);
-        let Some(client) = client else { return Err(PairingError::Idle { process }) };
-        let Client::Waits(place) = *client else { return Err(PairingError::Idle { process }) };
+        let Some(client) = client else { return Err(EventPairingError::CompletionWithoutInvoke { process }) };
+        let HistoryClientState::Pending(place) = *client else {
+            return Err(EventPairingError::CompletionWithoutInvoke { process });
+        };
         let operation = &mut self.history.operations[place];
         let key = operation.key.map(|KeyId(id)| &self.history.keys[id as usize]);
-        if event.function != operation.function
-            || event.key.as_ref().is_some_and(|k| Some(k) != key)
-        {
-            return Err(PairingError::Mismatch { process });
+        if event.function != operation.function || event.key.as_ref().is_some_and(|k| Some(k) != key) {
+            return Err(EventPairingError::Mismatch { process });
         }
-        *client = if event.kind == Kind::Info { Client::Crashed } else { Client::Idle };
-        let moment = Moment { index: event.index, time_ns: event.time_ns };
+        *client =
+            if event.kind == HistoryEventType::Info { HistoryClientState::Crashed } else { HistoryClientState::Idle };
+        let moment = EventTime { index: event.index, time_ns: event.time_ns };
         let error = || event.error.clone().unwrap_or_default().into();
         operation.outcome = match event.kind {
-            Kind::Fail => {
+            HistoryEventType::Fail => {
                 let told = event.answer.applied.is_some();
-                Outcome::Fail(moment, error(), told.then(|| Box::new(event.answer)))
+                OperationOutcome::Fail(moment, error(), told.then(|| Box::new(event.answer)))
             }
-            Kind::Info => Outcome::Open(Some(moment), error()),
-            Kind::Ok | Kind::Invoke => Outcome::Ok(moment, Box::new(event.answer)),
+            HistoryEventType::Info => OperationOutcome::Open(Some(moment), error()),
+            HistoryEventType::Ok | HistoryEventType::Invoke => OperationOutcome::Ok(moment, Box::new(event.answer)),
         };
         Ok(())
     }
 
-    fn key(&mut self, name: String) -> Result<KeyId, PairingError> {
+    fn intern_key(&mut self, name: String) -> Result<KeyId, EventPairingError> {
         if let Some(id) = self.ids.get(&name) {
             return Ok(*id);
         }
-        let id = u32::try_from(self.history.keys.len()).ok().ok_or(PairingError::Keys)?;
+        let id = u32::try_from(self.history.keys.len()).ok().ok_or(EventPairingError::TooManyKeys)?;
         self.history.keys.push(name.clone());
         self.ids.insert(name, KeyId(id));
         Ok(KeyId(id))
@@ -280,43 +278,43 @@ impl Pairing {
 }
 
 /// Returns what a value means to this function.
-fn by_function(function: Function, value: Value) -> Result<Value, PairingError> {
+fn value_for_function(function: OperationFunction, value: HistoryValue) -> Result<HistoryValue, EventPairingError> {
     match (function, value) {
-        (Function::Cas, Value::Many(list)) if list.len() == 2 => {
-            Ok(Value::Pair(Some(list[0]), list[1]))
+        (OperationFunction::Cas, HistoryValue::Many(list)) if list.len() == 2 => {
+            Ok(HistoryValue::Pair(Some(list[0]), list[1]))
         }
-        (Function::Cas, Value::Many(_) | Value::One(_)) => Err(PairingError::Pair),
-        (Function::Cas, value) => Ok(value),
-        (_, Value::Pair(..)) => Err(PairingError::NoPair),
+        (OperationFunction::Cas, HistoryValue::Many(_) | HistoryValue::One(_)) => Err(EventPairingError::MissingPair),
+        (OperationFunction::Cas, value) => Ok(value),
+        (_, HistoryValue::Pair(..)) => Err(EventPairingError::UnexpectedPair),
         (_, value) => Ok(value),
     }
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum HistoryError {
+pub(crate) enum ReadHistoryError {
     #[error("{path}: {source}")]
     Io { path: PathBuf, source: io::Error },
     #[error("line {line}: {why}")]
     Line { line: u64, why: String },
 }
 
-pub(crate) fn read(path: &Path) -> Result<History, HistoryError> {
-    let io = |source| HistoryError::Io { path: path.to_owned(), source };
+pub(crate) fn read_history_file(path: &Path) -> Result<OperationHistory, ReadHistoryError> {
+    let io = |source| ReadHistoryError::Io { path: path.to_owned(), source };
     let file = File::open(path).map_err(io)?;
     let mut input = BufReader::with_capacity(1 << 18, file);
-    let mut pairing = Pairing::default();
+    let mut pairing = EventPairer::default();
     let mut line = Vec::new();
     for number in 1.. {
         line.clear();
         if input.read_until(b'\n', &mut line).map_err(io)? == 0 {
             break;
         }
-        let at = |why| HistoryError::Line { line: number, why };
-        match serde_json::from_slice::<Event>(&line) {
-            Ok(event) => pairing.take(event).map_err(|error| at(error.to_string()))?,
+        let at = |why| ReadHistoryError::Line { line: number, why };
+        match serde_json::from_slice::<HistoryEvent>(&line) {
+            Ok(event) => pairing.add_event(event).map_err(|error| at(error.to_string()))?,
             // Whoever wrote it was killed in the middle of this line.
             Err(_) if !line.ends_with(b"\n") => {
-                pairing.cut(line.len());
+                pairing.mark_truncated(line.len());
                 break;
             }
             Err(error) => return Err(at(error.to_string())),
@@ -326,87 +324,85 @@ pub(crate) fn read(path: &Path) -> Result<History, HistoryError> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Fault {
+pub(crate) struct FaultInterval {
     pub(crate) name: String,
-    /// Its place in the schedule, if it is told: two of one name may last at the same time.
+    /// Its schedule index, if recorded: two faults of one name may overlap.
     pub(crate) step: Option<u64>,
     pub(crate) from_ns: u64,
     /// When it was repaired, if it was.
     pub(crate) until_ns: Option<u64>,
     pub(crate) nodes: Vec<u64>,
     /// Whether it took effect, according to its events.
-    pub(crate) bit: Option<bool>,
+    pub(crate) took_effect: Option<bool>,
     /// Whether it had no effect for a recorded reason, such as a rejected request.
-    pub(crate) void: bool,
+    pub(crate) is_excused: bool,
     /// The completed membership change, if it was one.
-    pub(crate) change: Option<Change>,
+    pub(crate) change: Option<CompletedMembershipChange>,
 }
 
-/// A membership change that was made.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Change {
+pub(crate) struct CompletedMembershipChange {
     /// What operators call it, such as `replace`.
     pub(crate) kind: String,
     /// When the cluster was executing it, excluding rejected attempts.
     pub(crate) during_ns: Range<u64>,
 }
 
-/// Returns the faults of a history in the order in which they began. Events belong to one fault by
-/// its name and, where both tell it, its step, until it is healed; a heal without a name ends all.
-pub(crate) fn faults(history: &History) -> Vec<Fault> {
-    let mut faults: Vec<Fault> = Vec::new();
+/// Returns a history's faults in start order. Events are grouped by name and, if both have one, by step, until healed;
+/// a heal without a name ends all.
+pub(crate) fn collect_faults(history: &OperationHistory) -> Vec<FaultInterval> {
+    let mut faults: Vec<FaultInterval> = Vec::new();
     for event in &history.faults {
-        let (name, step) = (name(event), step(event));
-        let is_it = |fault: &&mut Fault| {
+        let (name, step) = (fault_name(event), schedule_step(event));
+        let is_it = |fault: &&mut FaultInterval| {
             let same_step = fault.step.zip(step).is_none_or(|(one, other)| one == other);
             let same_name = name.is_none_or(|name| fault.name == name);
             fault.until_ns.is_none() && same_name && same_step
         };
-        if event.function == Function::Heal {
+        if event.function == OperationFunction::Heal {
             for fault in faults.iter_mut().filter(is_it) {
-                note(fault, event);
+                merge_fault_event(fault, event);
                 fault.until_ns = Some(event.time_ns);
             }
         } else if let Some(fault) = faults.iter_mut().find(is_it) {
-            note(fault, event);
+            merge_fault_event(fault, event);
         } else {
             let name = name.unwrap_or("fault").to_owned();
             let from_ns = event.time_ns;
-            let (until_ns, nodes, bit, void, change) = (None, Vec::new(), None, false, None);
-            let mut fault = Fault { name, step, from_ns, until_ns, nodes, bit, void, change };
-            note(&mut fault, event);
+            let (until_ns, nodes, took_effect, is_excused, change) = (None, Vec::new(), None, false, None);
+            let mut fault = FaultInterval { name, step, from_ns, until_ns, nodes, took_effect, is_excused, change };
+            merge_fault_event(&mut fault, event);
             faults.push(fault);
         }
     }
     faults
 }
 
-fn name(event: &Event) -> Option<&str> {
+fn fault_name(event: &HistoryEvent) -> Option<&str> {
     event.fault.as_ref()?.get("name")?.as_str()
 }
 
-fn step(event: &Event) -> Option<u64> {
+fn schedule_step(event: &HistoryEvent) -> Option<u64> {
     event.fault.as_ref()?.get("step")?.as_u64()
 }
 
-/// Returns the membership change that an event says was made, where it was asked for at `asked_ns`.
-fn change(said: &serde_json::Value, asked_ns: u64) -> Option<Change> {
+/// Parses the membership change that an event reports, requested at `asked_ns`.
+fn parse_membership_change(said: &serde_json::Value, asked_ns: u64) -> Option<CompletedMembershipChange> {
     let kind = said.get("kind")?.as_str().filter(|_| said["state"] == "done")?;
     let ns = |name: &str| Some(said.get(name)?.as_u64()?.saturating_mul(1_000_000));
     let from_ns = asked_ns.saturating_add(ns("begun_after_ms")?);
     let during_ns = from_ns..from_ns.saturating_add(ns("lasted_ms")?);
-    Some(Change { kind: kind.to_owned(), during_ns })
+    Some(CompletedMembershipChange { kind: kind.to_owned(), during_ns })
 }
 
-/// Adds what an event says of a fault.
-fn note(fault: &mut Fault, event: &Event) {
+fn merge_fault_event(fault: &mut FaultInterval, event: &HistoryEvent) {
     let Some(said) = &event.fault else { return };
-    fault.void |= said.get("void").is_some();
-    if fault.change.is_none() && !fault.void {
-        fault.change = change(said, fault.from_ns);
+    fault.is_excused |= said.get("void").is_some();
+    if fault.change.is_none() && !fault.is_excused {
+        fault.change = parse_membership_change(said, fault.from_ns);
     }
     if let Some(bit) = said.get("bit").and_then(serde_json::Value::as_bool) {
-        fault.bit = Some(fault.bit.unwrap_or_default() || bit);
+        fault.took_effect = Some(fault.took_effect.unwrap_or_default() || bit);
     }
     let nodes = said.get("nodes").and_then(serde_json::Value::as_array);
     for node in nodes.into_iter().flatten().filter_map(serde_json::Value::as_u64) {

@@ -19,61 +19,60 @@ use serde_json::{Value, json};
 use steadfast_cli::client::Client;
 use tokio::time::Instant;
 
-use crate::env::disk::{How, Part, damage};
+use crate::env::disk::{CorruptionMethod, CorruptionTarget, corrupt_data_dir};
 use crate::env::system::run_blocking;
-use crate::env::{EnvError, Link};
+use crate::env::{DirectedLink, TestEnvironmentError};
 use crate::nemesis::testbed::{POLL_INTERVAL, Testbed};
-use crate::nemesis::{Fault, Shape, Target};
+use crate::nemesis::{FaultSpec, FaultTarget, PartitionShape};
 
 /// How long a damaged node may take to serve again or to end.
-const DECIDE_MAX: Duration = Duration::from_secs(15);
+const CORRUPTED_START_TIMEOUT: Duration = Duration::from_secs(15);
 /// The messages of a node that refuses its data directory (docs/troubleshooting.md).
-const REFUSALS: [&str; 2] = ["is damaged", "and was durable up to"];
-const LINES_MAX: usize = 4;
+const REFUSAL_MESSAGES: [&str; 2] = ["is damaged", "and was durable up to"];
+const LOG_LINES_MAX: usize = 4;
 
 impl Testbed {
     /// Kills a node and corrupts its disk. `None`: the node corrupted earlier refuses to start.
-    pub(super) async fn corrupt(
+    pub(super) async fn corrupt_disk(
         &mut self,
-        fault: Fault,
-        how: How,
-    ) -> Result<Option<(u32, Value)>, EnvError> {
-        let asked = if let Target::Node(id) = fault.target { id } else { 1 };
+        fault: FaultSpec,
+        how: CorruptionMethod,
+    ) -> Result<Option<(u32, Value)>, TestEnvironmentError> {
+        let asked = if let FaultTarget::Node(id) = fault.target { id } else { 1 };
         let id = *self.corrupted.get_or_insert(asked);
         if !self.node(id).server.is_running() {
             return Ok(None);
         }
-        let part = fault.part.unwrap_or(Part::Middle);
-        let endpoint = self.node(id).endpoint();
-        if part == Part::Snapshot
+        let part = fault.part.unwrap_or(CorruptionTarget::Middle);
+        let endpoint = self.node(id).http_endpoint();
+        if part == CorruptionTarget::Snapshot
             && let Some(client) = self.client(Some(endpoint))
         {
             // Whether there is one is seen below.
             drop(client.snapshot(1).await);
         }
-        self.node(id).kill();
-        let data = self.node(id).place.data.clone();
-        let mut random = StdRng::seed_from_u64(self.attempts);
-        let done = run_blocking(move || damage(&data, part, how, &mut random)).await;
-        let done =
-            done.map_err(|error| EnvError::Other(format!("n{id} cannot be damaged: {error}")))?;
+        self.node(id).kill_and_wait();
+        let data = self.node(id).config.data.clone();
+        let mut random = StdRng::seed_from_u64(self.fault_count);
+        let done = run_blocking(move || corrupt_data_dir(&data, part, how, &mut random)).await;
+        let done = done.map_err(|error| TestEnvironmentError::Other(format!("n{id} cannot be damaged: {error}")))?;
         let bytes = done.as_ref().map_or(0, |done| done.bytes);
         let evidence = json!({ "nodes": [id], "damage": done, "bytes": bytes, "bit": 0 < bytes });
         Ok(Some((id, evidence)))
     }
 
     /// Starts a damaged node, and notes what it does.
-    pub(super) async fn restart_corrupted(&mut self, id: u32) -> Result<Value, EnvError> {
-        self.start(id)?;
-        let endpoint = self.node(id).endpoint();
+    pub(super) async fn restart_corrupted(&mut self, id: u32) -> Result<Value, TestEnvironmentError> {
+        self.start_node(id)?;
+        let endpoint = self.node(id).http_endpoint();
         let client = self.client(Some(endpoint));
-        let deadline = Instant::now() + DECIDE_MAX;
+        let deadline = Instant::now() + CORRUPTED_START_TIMEOUT;
         let then = loop {
-            if self.node(id).reap() {
+            if self.node(id).reap_if_exited() {
                 break "ended";
             }
             if let Some(client) = &client
-                && serves(client).await
+                && is_serving(client).await
             {
                 break "went on";
             }
@@ -82,11 +81,11 @@ impl Testbed {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         };
-        let said = complaints(&self.node(id).server.output());
-        let refusal = said.iter().find(|line| is_refusal(line)).cloned();
+        let said = first_warnings_and_errors(&self.node(id).server.output_since_start());
+        let refusal = said.iter().find(|line| is_data_refusal_line(line)).cloned();
         let then = match refusal.filter(|_| then == "ended") {
             Some(line) => {
-                self.node(id).refuse(line);
+                self.node(id).mark_refused_to_start(line);
                 "refused as it must"
             }
             None => then,
@@ -96,58 +95,53 @@ impl Testbed {
 
     /// Reaps nodes that exited by themselves. A corrupted node may be rejected by its peers only
     /// after starting, and is right to exit then.
-    pub(super) fn reap(&mut self) {
+    pub(super) fn reap_exited_nodes(&mut self) {
         let corrupted = self.corrupted;
         for node in &mut self.env.nodes {
-            if node.reap() && corrupted == Some(node.place.id) {
+            if node.reap_if_exited() && corrupted == Some(node.config.id) {
                 let log = node.server.whole_log();
-                let refusal = log.lines().rfind(|line| is_refusal(line));
-                refusal.into_iter().for_each(|line| node.refuse(line.to_owned()));
+                let refusal = log.lines().rfind(|line| is_data_refusal_line(line));
+                refusal.into_iter().for_each(|line| node.mark_refused_to_start(line.to_owned()));
             }
         }
     }
 }
 
-/// Returns whether a log line says that a node refuses its data.
-fn is_refusal(line: &str) -> bool {
-    REFUSALS.iter().any(|words| line.contains(words))
+fn is_data_refusal_line(line: &str) -> bool {
+    REFUSAL_MESSAGES.iter().any(|words| line.contains(words))
 }
 
-/// Returns the first warnings and errors of a log.
-fn complaints(log: &str) -> Vec<String> {
-    let is_one = |line: &&str| line.contains("WARN") || line.contains("ERROR") || is_refusal(line);
-    log.lines().filter(is_one).take(LINES_MAX).map(str::to_owned).collect()
+fn first_warnings_and_errors(log: &str) -> Vec<String> {
+    let is_one = |line: &&str| line.contains("WARN") || line.contains("ERROR") || is_data_refusal_line(line);
+    log.lines().filter(is_one).take(LOG_LINES_MAX).map(str::to_owned).collect()
 }
 
-async fn serves(client: &Client) -> bool {
+async fn is_serving(client: &Client) -> bool {
     let Some(endpoint) = client.endpoints().first() else { return false };
     let view = tokio::time::timeout(Duration::from_secs(1), client.view(endpoint)).await;
     view.is_ok_and(|view| view.is_ok_and(|view| view.unready.is_none() && view.cluster.is_some()))
 }
 
 /// How long a node may take to refuse its data.
-const REFUSE_MAX: Duration = Duration::from_secs(10);
-/// What a log is written in.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The log's block size.
 const BLOCK_BYTES: usize = 4096;
 
-/// A node that was started on something that it must refuse.
+/// A node that was started on a data directory that it must refuse.
 #[derive(Debug)]
-pub(super) struct Staged {
+pub(super) struct StagedBadDirectory {
     node: u32,
-    /// Whether it refused.
-    ended: bool,
-    /// Its directory as it was before.
-    before: PathBuf,
-    /// What cuts it off.
-    links: Vec<Link>,
+    refused: bool,
+    original_directory: PathBuf,
+    cut_links: Vec<DirectedLink>,
 }
 
 impl Testbed {
     /// Copies every node's directory, for [`Testbed::restore_old_directory`].
-    pub(crate) fn keep_directories(&self) -> Result<(), EnvError> {
+    pub(crate) fn back_up_directories(&self) -> Result<(), TestEnvironmentError> {
         for node in &self.env.nodes {
-            copy(&node.place.data, &node.place.data.with_extension("founded"))
-                .map_err(|error| failed(node.place.id, &error))?;
+            copy_dir_recursive(&node.config.data, &node.config.data.with_extension("founded"))
+                .map_err(|error| directory_error(node.config.id, &error))?;
         }
         Ok(())
     }
@@ -157,74 +151,77 @@ impl Testbed {
     pub(super) async fn restore_old_directory(
         &mut self,
         id: u32,
-    ) -> Result<(Staged, Value), EnvError> {
-        self.node(id).kill();
-        let data = self.node(id).place.data.clone();
+    ) -> Result<(StagedBadDirectory, Value), TestEnvironmentError> {
+        self.node(id).kill_and_wait();
+        let data = self.node(id).config.data.clone();
         let (founded, before) = (data.with_extension("founded"), data.with_extension("before"));
-        let put = fs::rename(&data, &before).and_then(|()| copy(&founded, &data));
-        put.map_err(|error| failed(id, &error))?;
-        self.stage(id, before, Vec::new()).await
+        let put = fs::rename(&data, &before).and_then(|()| copy_dir_recursive(&founded, &data));
+        put.map_err(|error| directory_error(id, &error))?;
+        self.start_on_bad_directory(id, before, Vec::new()).await
     }
 
     /// Corrupts the middle of a node's log and starts it isolated, so it must detect that by
     /// itself.
-    pub(super) async fn damage_log(&mut self, id: u32) -> Result<(Staged, Value), EnvError> {
-        self.node(id).kill();
-        let data = self.node(id).place.data.clone();
+    pub(super) async fn damage_log(&mut self, id: u32) -> Result<(StagedBadDirectory, Value), TestEnvironmentError> {
+        self.node(id).kill_and_wait();
+        let data = self.node(id).config.data.clone();
         let before = data.with_extension("before");
-        let put = copy(&data, &before).and_then(|()| invert_middle(&data.join("log")));
-        put.map_err(|error| failed(id, &error))?;
-        let cut = self.links(&[id], Shape::Apart);
-        self.env.cut(&cut).await?;
-        self.stage(id, before, cut).await
+        let put = copy_dir_recursive(&data, &before).and_then(|()| invert_middle_log_block(&data.join("log")));
+        put.map_err(|error| directory_error(id, &error))?;
+        let cut = self.partition_links(&[id], PartitionShape::Apart);
+        self.env.cut_links(&cut).await?;
+        self.start_on_bad_directory(id, before, cut).await
     }
 
-    async fn stage(
+    async fn start_on_bad_directory(
         &mut self,
         id: u32,
-        before: PathBuf,
-        links: Vec<Link>,
-    ) -> Result<(Staged, Value), EnvError> {
-        self.start(id)?;
-        let deadline = Instant::now() + REFUSE_MAX;
-        while !self.node(id).reap() && Instant::now() < deadline {
+        original_directory: PathBuf,
+        cut_links: Vec<DirectedLink>,
+    ) -> Result<(StagedBadDirectory, Value), TestEnvironmentError> {
+        self.start_node(id)?;
+        let deadline = Instant::now() + REFUSAL_TIMEOUT;
+        while !self.node(id).reap_if_exited() && Instant::now() < deadline {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let ended = self.node(id).server.is_down();
+        let refused = self.node(id).server.is_down();
         // It was meant to.
-        let how = if ended { self.node(id).ended.pop() } else { None };
-        let evidence = json!({ "nodes": [id], "ended": how, "bit": ended });
-        Ok((Staged { node: id, ended, before, links }, evidence))
+        let how = if refused { self.node(id).unexpected_exits.pop() } else { None };
+        let evidence = json!({ "nodes": [id], "ended": how, "bit": refused });
+        Ok((StagedBadDirectory { node: id, refused, original_directory, cut_links }, evidence))
     }
 
     /// Restores the real directory of a node that refused the staged one, and starts it.
-    pub(super) async fn unstage(&mut self, staged: Staged) -> Result<Value, EnvError> {
-        let Staged { node: id, ended, before, links } = staged;
-        self.env.heal(&links).await?;
+    pub(super) async fn restore_real_directory(
+        &mut self,
+        staged: StagedBadDirectory,
+    ) -> Result<Value, TestEnvironmentError> {
+        let StagedBadDirectory { node: id, refused, original_directory, cut_links } = staged;
+        self.env.restore_links(&cut_links).await?;
         let node = self.node(id);
-        if ended {
-            let data = node.place.data.clone();
-            let put = fs::remove_dir_all(&data).and_then(|()| fs::rename(&before, &data));
-            put.map_err(|error| failed(id, &error))?;
-            self.start(id)?;
+        if refused {
+            let data = node.config.data.clone();
+            let put = fs::remove_dir_all(&data).and_then(|()| fs::rename(&original_directory, &data));
+            put.map_err(|error| directory_error(id, &error))?;
+            self.start_node(id)?;
         } else {
-            fs::remove_dir_all(&before).map_err(|error| failed(id, &error))?;
+            fs::remove_dir_all(&original_directory).map_err(|error| directory_error(id, &error))?;
         }
         Ok(json!({ "nodes": [id] }))
     }
 }
 
-fn failed(id: u32, error: &io::Error) -> EnvError {
-    EnvError::Other(format!("the directory of n{id}: {error}"))
+fn directory_error(id: u32, error: &io::Error) -> TestEnvironmentError {
+    TestEnvironmentError::Other(format!("the directory of n{id}: {error}"))
 }
 
-fn copy(from: &Path, to: &Path) -> io::Result<()> {
+fn copy_dir_recursive(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let (from, to) = (entry.path(), to.join(entry.file_name()));
         if entry.file_type()?.is_dir() {
-            copy(&from, &to)?;
+            copy_dir_recursive(&from, &to)?;
         } else {
             fs::copy(&from, &to)?;
         }
@@ -233,7 +230,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Turns the bits of the block in the middle of what was written to the largest log file.
-fn invert_middle(log: &Path) -> io::Result<()> {
+fn invert_middle_log_block(log: &Path) -> io::Result<()> {
     let mut written = Vec::new();
     for entry in fs::read_dir(log)? {
         let path = entry?.path();
@@ -259,9 +256,9 @@ mod tests {
     #[test]
     fn refusal_to_start_is_distinguished_from_a_failure() {
         let log = "2026 INFO it starts\n2026 WARN a snapshot is read again\nError: the log in /d is damaged: x\n";
-        let said = complaints(log);
+        let said = first_warnings_and_errors(log);
         assert_eq!(said.len(), 2, "{said:?}");
-        assert_eq!(said.iter().map(|line| is_refusal(line)).collect::<Vec<_>>(), [false, true]);
-        assert!(!is_refusal("thread 'main' panicked at src/main.rs"));
+        assert_eq!(said.iter().map(|line| is_data_refusal_line(line)).collect::<Vec<_>>(), [false, true]);
+        assert!(!is_data_refusal_line("thread 'main' panicked at src/main.rs"));
     }
 }

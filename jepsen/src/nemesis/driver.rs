@@ -8,51 +8,50 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::env::EnvError;
-use crate::history::{Function, Kind, Recorder};
+use crate::env::TestEnvironmentError;
+use crate::history::{HistoryEventType, HistoryRecorder, OperationFunction};
 use crate::nemesis::clocks::STROBE_INTERVAL;
-use crate::nemesis::inject::Active;
-use crate::nemesis::members::{ASK_INTERVAL, REST_MAX};
+use crate::nemesis::inject::ActiveFault;
+use crate::nemesis::members::{REQUEST_RETRY_INTERVAL, SETTLE_TIMEOUT};
 use crate::nemesis::testbed::Testbed;
-use crate::nemesis::{Nemesis, Schedule, Step};
+use crate::nemesis::{FaultKind, FaultSchedule, FaultScheduleStep};
 
 /// How long the map must stay unchanged to count as settled: longer than the controller's interval.
-const REST: Duration = Duration::from_secs(3);
+const SETTLE_PERIOD: Duration = Duration::from_secs(3);
 
-/// Injects and heals faults.
 #[derive(Debug)]
-pub(crate) struct Driver {
+pub(crate) struct NemesisDriver {
     pub(crate) testbed: Testbed,
     /// Whether there are spare machines, so that nodes may come and go.
     changes_members: bool,
-    recorder: Arc<Recorder>,
-    active: BTreeMap<usize, (Step, Active)>,
+    recorder: Arc<HistoryRecorder>,
+    active: BTreeMap<usize, (FaultScheduleStep, ActiveFault)>,
     /// Membership changes that are due while another is running.
-    due: VecDeque<(usize, Step)>,
-    tally: BTreeMap<&'static str, Tally>,
+    queued_changes: VecDeque<(usize, FaultScheduleStep)>,
+    fault_counts: BTreeMap<&'static str, FaultCounts>,
 }
 
 /// How often a kind of fault was attempted, and how often it took effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Tally {
+pub(crate) struct FaultCounts {
     pub(crate) tried: u64,
     /// How often it demonstrably took effect.
     pub(crate) bit: u64,
 }
 
-impl Driver {
-    pub(crate) fn new(testbed: Testbed, recorder: Arc<Recorder>) -> Self {
-        let changes_members = !testbed.spares().is_empty();
-        let (active, due, tally) = Default::default();
-        Self { testbed, changes_members, recorder, active, due, tally }
+impl NemesisDriver {
+    pub(crate) fn new(testbed: Testbed, recorder: Arc<HistoryRecorder>) -> Self {
+        let changes_members = !testbed.spare_machines().is_empty();
+        let (active, queued_changes, fault_counts) = Default::default();
+        Self { testbed, changes_members, recorder, active, queued_changes, fault_counts }
     }
 
-    pub(crate) fn tally(&self) -> &BTreeMap<&'static str, Tally> {
-        &self.tally
+    pub(crate) fn fault_counts(&self) -> &BTreeMap<&'static str, FaultCounts> {
+        &self.fault_counts
     }
 
-    /// Does what the schedule says, from now on. In the end all that it says is healed.
-    pub(crate) async fn follow(&mut self, schedule: &Schedule) -> Result<(), EnvError> {
+    /// Starts now. At the end, all of its faults are healed.
+    pub(crate) async fn run_schedule(&mut self, schedule: &FaultSchedule) -> Result<(), TestEnvironmentError> {
         let mut moments = Vec::new();
         for (i, step) in schedule.steps.iter().enumerate() {
             moments.push((step.at_ms, true, i));
@@ -63,164 +62,164 @@ impl Driver {
         for (at_ms, begins, i) in moments {
             self.wait_until(began + Duration::from_millis(at_ms)).await?;
             let step = &schedule.steps[i];
-            if begins && step.fault.name == Nemesis::Membership {
-                self.due.push_back((i, step.clone()));
-                self.tend().await?;
+            if begins && step.fault.name == FaultKind::Membership {
+                self.queued_changes.push_back((i, step.clone()));
+                self.advance_membership_changes().await?;
             } else if begins {
-                self.begin(i, step).await?;
-            } else if !self.changes(i) {
-                self.end(i).await?;
+                self.begin_step(i, step).await?;
+            } else if !self.is_membership_step(i) {
+                self.end_step(i).await?;
             }
         }
         Ok(())
     }
 
-    /// Waits until a moment. Meanwhile it flips clocks that strobe, and sees to nodes that come and go.
-    pub(crate) async fn wait_until(&mut self, moment: Instant) -> Result<(), EnvError> {
+    /// Waits until `moment`, meanwhile flipping strobing clocks and advancing membership changes.
+    pub(crate) async fn wait_until(&mut self, moment: Instant) -> Result<(), TestEnvironmentError> {
         loop {
             let mut strobes = false;
             for (_, active) in self.active.values_mut() {
-                if let Active::Skewed(skew) = active {
-                    strobes |= self.testbed.strobe(skew)?;
+                if let ActiveFault::ClocksSkewed(skew) = active {
+                    strobes |= self.testbed.strobe_clocks(skew)?;
                 }
             }
-            let interval = if strobes { STROBE_INTERVAL } else { ASK_INTERVAL };
+            let interval = if strobes { STROBE_INTERVAL } else { REQUEST_RETRY_INTERVAL };
             if !(strobes || self.changes_members) || moment <= Instant::now() + interval {
                 tokio::time::sleep_until(moment).await;
                 return Ok(());
             }
             tokio::time::sleep(interval).await;
             if self.changes_members {
-                self.tend().await?;
+                self.advance_membership_changes().await?;
             }
         }
     }
 
     /// Heals all faults and starts stopped nodes. Membership operations continue.
-    pub(crate) async fn heal(&mut self) -> Result<(), EnvError> {
-        self.due.clear();
-        let open: Vec<_> = self.active.keys().copied().filter(|i| !self.changes(*i)).collect();
+    pub(crate) async fn heal_all(&mut self) -> Result<(), TestEnvironmentError> {
+        self.queued_changes.clear();
+        let open: Vec<_> = self.active.keys().copied().filter(|i| !self.is_membership_step(*i)).collect();
         for i in open {
-            self.end(i).await?;
+            self.end_step(i).await?;
         }
         for node in &mut self.testbed.env.nodes {
             node.server.resume();
         }
-        self.testbed.reap();
-        let ids: Vec<_> = self.testbed.env.nodes.iter().map(|node| node.place.id).collect();
-        ids.into_iter().try_for_each(|id| self.testbed.start(id))
+        self.testbed.reap_exited_nodes();
+        let ids: Vec<_> = self.testbed.env.nodes.iter().map(|node| node.config.id).collect();
+        ids.into_iter().try_for_each(|id| self.testbed.start_node(id))
     }
 
     /// Waits until all operations are done and no replica moves. On timeout, returns what is still
     /// running.
-    pub(crate) async fn settle(&mut self) -> Result<Option<String>, EnvError> {
-        let deadline = Instant::now() + REST_MAX;
+    pub(crate) async fn wait_for_membership_settled(&mut self) -> Result<Option<String>, TestEnvironmentError> {
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
         let (mut seen, mut since) = (None, Instant::now());
         while self.changes_members {
-            self.tend().await?;
-            let now = self.testbed.at_rest().await;
+            self.advance_membership_changes().await?;
+            let now = self.testbed.check_membership_settled().await;
             if now.is_err() || seen.as_ref() != Some(&now) {
                 (seen, since) = (Some(now), Instant::now());
-            } else if REST <= since.elapsed()
-                && !self.is_changing()
+            } else if SETTLE_PERIOD <= since.elapsed()
+                && !self.is_changing_membership()
                 && self.testbed.observer.is_healthy(0).await
             {
                 break;
             }
             if deadline < Instant::now() {
-                self.end_changes(true).await?;
+                self.record_finished_changes(true).await?;
                 let why = seen.and_then(Result::err);
                 let strange = "not every node of its map serves, or one that left it has not ended";
                 return Ok(Some(why.unwrap_or_else(|| strange.to_owned())));
             }
-            tokio::time::sleep(ASK_INTERVAL).await;
+            tokio::time::sleep(REQUEST_RETRY_INTERVAL).await;
         }
-        self.testbed.observer.learn_nodes(&self.testbed.machines).await;
+        self.testbed.observer.refresh_node_ids(&self.testbed.machines).await;
         Ok(None)
     }
 
     /// Starts machines whose node has left, notes changes that are over, and begins the next.
-    async fn tend(&mut self) -> Result<(), EnvError> {
-        self.testbed.reap();
+    async fn advance_membership_changes(&mut self) -> Result<(), TestEnvironmentError> {
+        self.testbed.reap_exited_nodes();
         for (machine, target) in (1..).zip(&self.testbed.machines) {
-            target.node().into_iter().for_each(|node| self.testbed.env.set_machine(node, machine));
+            target.node_id().into_iter().for_each(|node| self.testbed.env.set_node_machine(node, machine));
         }
-        let left = self.testbed.env.nodes.iter().filter(|node| node.left).map(|node| node.place.id);
-        left.collect::<Vec<_>>().into_iter().try_for_each(|id| self.testbed.start(id))?;
-        self.end_changes(false).await?;
-        self.next_change().await
+        let left = self.testbed.env.nodes.iter().filter(|node| node.was_removed).map(|node| node.config.id);
+        left.collect::<Vec<_>>().into_iter().try_for_each(|id| self.testbed.start_node(id))?;
+        self.record_finished_changes(false).await?;
+        self.start_next_change().await
     }
 
-    fn is_changing(&self) -> bool {
-        self.active.values().any(|(_, active)| matches!(active, Active::Changing(_)))
+    fn is_changing_membership(&self) -> bool {
+        self.active.values().any(|(_, active)| matches!(active, ActiveFault::MembershipChanging(_)))
     }
 
     /// Returns whether a step is a membership change, which ends when the cluster is done with it.
-    fn changes(&self, i: usize) -> bool {
-        matches!(self.active.get(&i), Some((_, Active::Changing(_))))
+    fn is_membership_step(&self, i: usize) -> bool {
+        matches!(self.active.get(&i), Some((_, ActiveFault::MembershipChanging(_))))
     }
 
     /// Records the membership changes that are over; `late`: those that are not, too.
-    async fn end_changes(&mut self, late: bool) -> Result<(), EnvError> {
+    async fn record_finished_changes(&mut self, late: bool) -> Result<(), TestEnvironmentError> {
         let over = self.active.iter_mut().filter_map(|(i, (_, active))| {
-            let Active::Changing(change) = active else { return None };
-            (change.is_over() || late).then_some(*i)
+            let ActiveFault::MembershipChanging(change) = active else { return None };
+            (change.is_finished() || late).then_some(*i)
         });
         for i in over.collect::<Vec<_>>() {
-            self.end(i).await?;
+            self.end_step(i).await?;
         }
         Ok(())
     }
 
     /// Starts the next due membership change, unless one is running or no node is up.
-    async fn next_change(&mut self) -> Result<(), EnvError> {
-        if self.is_changing() || !self.testbed.is_any_up() {
+    async fn start_next_change(&mut self) -> Result<(), TestEnvironmentError> {
+        if self.is_changing_membership() || !self.testbed.is_any_up() {
             return Ok(());
         }
-        let Some((i, step)) = self.due.pop_front() else { return Ok(()) };
-        if !self.begin(i, &step).await? {
-            self.due.push_front((i, step));
+        let Some((i, step)) = self.queued_changes.pop_front() else { return Ok(()) };
+        if !self.begin_step(i, &step).await? {
+            self.queued_changes.push_front((i, step));
         }
         Ok(())
     }
 
     /// Executes and records a step. Returns `false` if it had no target.
-    async fn begin(&mut self, i: usize, step: &Step) -> Result<bool, EnvError> {
+    async fn begin_step(&mut self, i: usize, step: &FaultScheduleStep) -> Result<bool, TestEnvironmentError> {
         let fault = serde_json::to_value(step.fault).expect("it becomes JSON");
-        let (active, evidence) = self.testbed.inject(step.fault).await?;
+        let (active, evidence) = self.testbed.inject_fault(step.fault).await?;
         if evidence.is_null() {
             return Ok(false);
         }
-        self.count(step, true, &evidence);
-        self.note(Function::Fault, i, fault, evidence);
+        self.count_fault(step, true, &evidence);
+        self.record_fault_event(OperationFunction::Fault, i, fault, evidence);
         self.active.insert(i, (step.clone(), active));
         Ok(true)
     }
 
-    async fn end(&mut self, i: usize) -> Result<(), EnvError> {
+    async fn end_step(&mut self, i: usize) -> Result<(), TestEnvironmentError> {
         let Some((step, active)) = self.active.remove(&i) else { return Ok(()) };
         let fault = serde_json::to_value(step.fault).expect("it becomes JSON");
-        let evidence = self.testbed.undo(active).await?;
-        self.count(&step, false, &evidence);
-        self.note(Function::Heal, i, fault, evidence);
+        let evidence = self.testbed.undo_fault(active).await?;
+        self.count_fault(&step, false, &evidence);
+        self.record_fault_event(OperationFunction::Heal, i, fault, evidence);
         Ok(())
     }
 
-    fn count(&mut self, step: &Step, begins: bool, evidence: &Value) {
-        let tally = self.tally.entry(step.fault.name.name()).or_default();
+    fn count_fault(&mut self, step: &FaultScheduleStep, begins: bool, evidence: &Value) {
+        let tally = self.fault_counts.entry(step.fault.name.name()).or_default();
         tally.tried += u64::from(begins);
-        self.testbed.attempts += u64::from(begins);
+        self.testbed.fault_count += u64::from(begins);
         tally.bit += u64::from(evidence["bit"] == Value::Bool(true));
     }
 
     /// Records what was done, with the evidence where there is some.
-    fn note(&self, function: Function, i: usize, mut fault: Value, evidence: Value) {
+    fn record_fault_event(&self, function: OperationFunction, i: usize, mut fault: Value, evidence: Value) {
         fault["step"] = json!(i);
         if let Value::Object(fields) = evidence {
             for (name, value) in fields {
                 fault[name] = value;
             }
         }
-        self.recorder.nemesis(Kind::Info, function, fault);
+        self.recorder.record_nemesis_event(HistoryEventType::Info, function, fault);
     }
 }

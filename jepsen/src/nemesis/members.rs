@@ -25,36 +25,33 @@ use steadfast_cli::client::membership::Change as Wish;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::env::EnvError;
-use crate::nemesis::MemberChange;
+use crate::env::TestEnvironmentError;
+use crate::nemesis::MembershipFaultKind;
 use crate::nemesis::testbed::Testbed;
-use crate::workload::Machine;
+use crate::workload::TestMachine;
 
 const NODES_MIN: usize = 3;
 /// How long to repeat a request that is refused: longer than most other faults last.
-const ASK_MAX: Duration = Duration::from_secs(15);
-pub(super) const ASK_INTERVAL: Duration = Duration::from_millis(300);
-/// How long to wait for the answer to one.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+const REQUEST_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const REQUEST_RETRY_INTERVAL: Duration = Duration::from_millis(300);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the cluster may take to settle after all other faults are healed.
-pub(super) const REST_MAX: Duration = Duration::from_secs(60);
+pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A membership change that is under way.
 #[derive(Debug)]
-pub(super) struct Change {
-    asking: JoinSet<Value>,
-    /// The result of it, once it is over.
-    came: Option<Value>,
+pub(super) struct RunningMembershipChange {
+    task: JoinSet<Value>,
+    result: Option<Value>,
     /// The machine whose node was killed before.
-    dead: Option<u32>,
+    killed_machine: Option<u32>,
 }
 
-impl Change {
-    pub(super) fn is_over(&mut self) -> bool {
-        if let Some(joined) = self.asking.try_join_next() {
-            self.came = Some(joined.expect("nobody cancels it"));
+impl RunningMembershipChange {
+    pub(super) fn is_finished(&mut self) -> bool {
+        if let Some(joined) = self.task.try_join_next() {
+            self.result = Some(joined.expect("nobody cancels it"));
         }
-        self.came.is_some()
+        self.result.is_some()
     }
 }
 
@@ -64,15 +61,14 @@ impl Testbed {
     pub(super) fn change_members(
         &mut self,
         hit: u32,
-        change: Option<MemberChange>,
-    ) -> Option<(Change, Value)> {
-        let (members, spares) = (self.members(), self.spares());
-        let spare =
-            spares.into_iter().find(|id| self.env.nodes[*id as usize - 1].server.is_running());
-        let node = self.machines[hit as usize - 1].node()?;
-        use MemberChange::{Drain, Grow, Replace, ReplaceDead, Shrink};
+        change: Option<MembershipFaultKind>,
+    ) -> Option<(RunningMembershipChange, Value)> {
+        let (members, spares) = (self.member_machines(), self.spare_machines());
+        let spare = spares.into_iter().find(|id| self.env.nodes[*id as usize - 1].server.is_running());
+        let node = self.machines[hit as usize - 1].node_id()?;
+        use MembershipFaultKind::{Drain, Grow, Replace, ReplaceDead, Shrink};
         let change = change.unwrap_or(Replace);
-        let peer = spare.map(|id| self.node(id).place.advertise_peer.to_string());
+        let peer = spare.map(|id| self.node(id).config.advertise_peer.to_string());
         let (change, wish) = match (change, peer) {
             (Drain, _) => (change, Wish::Drain { node }),
             (Shrink, _) | (_, None) if NODES_MIN < members.len() => (Shrink, Wish::Remove { node }),
@@ -80,39 +76,40 @@ impl Testbed {
             (Grow | Shrink, Some(peer)) => (Grow, Wish::Add { peer }),
             (Replace | ReplaceDead, Some(peer)) => (change, Wish::Replace { node, peer }),
         };
-        let dead = (change == ReplaceDead).then_some(hit);
-        self.kill_at_once(dead.as_slice());
+        let killed_machine = (change == ReplaceDead).then_some(hit);
+        self.kill_at_once(killed_machine.as_slice());
         let goes = Some(hit).filter(|_| change != Grow);
         let comes = spare.filter(|_| !matches!(change, Shrink | Drain));
         let machines: Vec<_> = goes.into_iter().chain(comes).collect();
         let evidence = json!({ "nodes": machines, "did": change, "id": goes.and(Some(node)) });
-        let reason = format!("jepsen {}", self.attempts);
-        let operator = Operator { machines: self.machines.clone(), wish, reason };
-        let mut asking = JoinSet::new();
-        asking.spawn(operator.execute());
-        Some((Change { asking, came: None, dead }, evidence))
+        let reason = format!("jepsen {}", self.fault_count);
+        let operator = MembershipChangeRequester { machines: self.machines.clone(), change: wish, reason };
+        let mut task = JoinSet::new();
+        task.spawn(operator.execute());
+        Some((RunningMembershipChange { task, result: None, killed_machine }, evidence))
     }
 
     /// Returns the result of a finished change, and restarts the node that it killed.
-    pub(super) fn conclude(&mut self, mut change: Change) -> Result<Value, EnvError> {
-        if let Some(dead) = change.dead {
-            self.start(dead)?;
+    pub(super) fn finish_membership_change(
+        &mut self,
+        mut change: RunningMembershipChange,
+    ) -> Result<Value, TestEnvironmentError> {
+        if let Some(dead) = change.killed_machine {
+            self.start_node(dead)?;
         }
-        let is_over = change.is_over();
-        let came = change.came.take().filter(|_| is_over);
-        Ok(came.unwrap_or_else(|| nothing(&format!("it was not over within {REST_MAX:?}"))))
+        let is_over = change.is_finished();
+        let came = change.result.take().filter(|_| is_over);
+        Ok(came.unwrap_or_else(|| skipped_change_record(&format!("it was not over within {SETTLE_TIMEOUT:?}"))))
     }
 
     /// Returns the version of the cluster's map, or what is still to be done.
-    pub(super) async fn at_rest(&self) -> Result<u64, String> {
+    pub(super) async fn check_membership_settled(&self) -> Result<u64, String> {
         let client = self.client(None).ok_or("there is nobody to ask")?;
         let operations = client.operations().await.map_err(|error| error.to_string())?;
         if let Some(running) = operations.iter().find(|it| it.state == State::Running) {
             let (id, left) = (running.id, running.changes_left);
             let waits_for = running.waits_for.as_deref().unwrap_or("nothing that it says");
-            return Err(format!(
-                "operation {id} goes on, {left} changes are left; it waits for {waits_for}"
-            ));
+            return Err(format!("operation {id} goes on, {left} changes are left; it waits for {waits_for}"));
         }
         // Nothing is begun, and a plan has the version of the newest map.
         let plan = client.plan(&Wish::Pause).await.map_err(|error| error.to_string())?;
@@ -121,21 +118,21 @@ impl Testbed {
 }
 
 /// Requests a change and waits for it to finish.
-struct Operator {
-    machines: Vec<Machine>,
-    wish: Wish,
+struct MembershipChangeRequester {
+    machines: Vec<TestMachine>,
+    change: Wish,
     /// A unique reason, which identifies the operation in the cluster's history.
     reason: String,
 }
 
-impl Operator {
+impl MembershipChangeRequester {
     async fn execute(mut self) -> Value {
-        let came = self.start_and_wait(ASK_MAX).await;
-        if let Wish::Drain { node } = self.wish
+        let came = self.start_and_wait(REQUEST_RETRY_TIMEOUT).await;
+        if let Wish::Drain { node } = self.change
             && came["operation"].is_u64()
         {
-            (self.wish, self.reason) = (Wish::Undrain { node }, format!("{}, back", self.reason));
-            self.start_and_wait(REST_MAX).await;
+            (self.change, self.reason) = (Wish::Undrain { node }, format!("{}, back", self.reason));
+            self.start_and_wait(SETTLE_TIMEOUT).await;
         }
         came
     }
@@ -148,38 +145,38 @@ impl Operator {
         let mut begun: Option<(Operation, Duration)> = None;
         loop {
             let place = turns.next().expect("there are machines");
-            if let Some(client) = self.client(place) {
+            if let Some(client) = self.member_client(place) {
                 match &begun {
-                    None => match self.ask(&client).await {
+                    None => match self.start_or_find_change(&client).await {
                         Ok(operation) => begun = Some((operation, began.elapsed())),
                         Err(why) => refused = why,
                     },
                     Some((operation, after)) => {
                         let seen = client.operation(operation.id).await.ok();
                         if let Some(ended) = seen.filter(|seen| seen.state != State::Running) {
-                            return change_record(&ended, *after);
+                            return completed_change_record(&ended, *after);
                         }
                     }
                 }
             }
             if begun.is_none() && ask_max < began.elapsed() {
-                return nothing(&refused);
+                return skipped_change_record(&refused);
             }
-            tokio::time::sleep(ASK_INTERVAL).await;
+            tokio::time::sleep(REQUEST_RETRY_INTERVAL).await;
         }
     }
 
     /// Returns a client of the node there, if it belongs to the cluster.
-    fn client(&self, place: usize) -> Option<Client> {
+    fn member_client(&self, place: usize) -> Option<Client> {
         let machine = &self.machines[place];
-        machine.node()?;
-        Client::new(std::slice::from_ref(&machine.endpoint), Some(ANSWER_MAX)).ok()
+        machine.node_id()?;
+        Client::new(std::slice::from_ref(&machine.endpoint), Some(RESPONSE_TIMEOUT)).ok()
     }
 
     /// Starts the change. An earlier unanswered request may have started it, so it is also looked
     /// up by its reason.
-    async fn ask(&self, client: &Client) -> Result<Operation, String> {
-        let refused = match client.begin(&self.wish, None, Some(&self.reason)).await {
+    async fn start_or_find_change(&self, client: &Client) -> Result<Operation, String> {
+        let refused = match client.begin(&self.change, None, Some(&self.reason)).await {
             Ok(Begun::Now(operation)) => return Ok(operation),
             Ok(Begun::Already(already)) => already.why,
             Err(error) => error.to_string(),
@@ -190,12 +187,12 @@ impl Operator {
     }
 }
 
-/// Returns what an operation that has ended shows, which began so long after it was first asked for.
-fn change_record(operation: &Operation, after: Duration) -> Value {
+/// Returns the record of a finished operation that started `after` the first request.
+fn completed_change_record(operation: &Operation, after: Duration) -> Value {
     let Operation { id, kind, node, changes_made, state, failed, .. } = operation;
     let mut came = match (changes_made, failed) {
-        (0, Some(why)) => nothing(why),
-        (0, None) if *kind != Kind::Drain => nothing("there was nothing to move"),
+        (0, Some(why)) => skipped_change_record(why),
+        (0, None) if *kind != Kind::Drain => skipped_change_record("there was nothing to move"),
         _ => json!({ "bit": true }),
     };
     let lasted_ms = operation.ended_ms.map(|ended_ms| ended_ms.saturating_sub(operation.begun_ms));
@@ -210,7 +207,7 @@ fn change_record(operation: &Operation, after: Duration) -> Value {
 }
 
 /// Returns the record of a change that was not made, with the reason. It is not evidence.
-fn nothing(why: &str) -> Value {
+fn skipped_change_record(why: &str) -> Value {
     json!({ "void": why })
 }
 
@@ -219,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_changes_that_were_made_are_evidence() {
+    fn only_completed_changes_count_as_evidence() {
         let operation = |kind: &str, changes_made: u32, failed: Option<&str>| -> Operation {
             let state = if failed.is_some() { "failed" } else { "done" };
             let json = json!({
@@ -228,7 +225,7 @@ mod tests {
             });
             serde_json::from_value(json).expect("an operation")
         };
-        let record = |operation: &Operation| change_record(operation, Duration::ZERO);
+        let record = |operation: &Operation| completed_change_record(operation, Duration::ZERO);
         let came = record(&operation("add", 3, None));
         assert_eq!((&came["bit"], &came["changes_made"]), (&json!(true), &json!(3)));
         assert_eq!(record(&operation("add", 1, Some("x")))["bit"], true, "taken back half way");

@@ -35,7 +35,7 @@ use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
 
-use crate::env::disk::Part;
+use crate::env::disk::CorruptionTarget;
 
 mod clocks;
 mod directories;
@@ -45,11 +45,9 @@ mod members;
 pub(crate) mod testbed;
 
 /// A kind of fault.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum, Serialize, Deserialize,
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Nemesis {
+pub(crate) enum FaultKind {
     /// Nodes are killed: one, the leader, a majority, all.
     Kill,
     /// Nodes stop in their tracks and go on.
@@ -88,23 +86,22 @@ pub(crate) enum Nemesis {
     Membership,
 }
 
-/// Spare machines for membership changes.
-pub(crate) const SPARES: u32 = 2;
+pub(crate) const SPARE_MACHINES: u32 = 2;
 
-struct Traits {
+struct FaultKindProperties {
     name: &'static str,
     /// For how many milliseconds one lasts. A membership change does until the cluster is done with it.
-    lasts_ms: Range<u64>,
+    duration_ms: Range<u64>,
     /// Whether leaders are expected to change by it.
     moves_leaders: bool,
     needs_disk: bool,
 }
 
-impl Nemesis {
-    fn traits(self) -> Traits {
-        let of = |name, lasts_ms, moves_leaders, needs_disk| Traits {
+impl FaultKind {
+    fn properties(self) -> FaultKindProperties {
+        let of = |name, duration_ms, moves_leaders, needs_disk| FaultKindProperties {
             name,
-            lasts_ms,
+            duration_ms,
             moves_leaders,
             needs_disk,
         };
@@ -131,52 +128,48 @@ impl Nemesis {
     }
 
     pub(crate) fn name(self) -> &'static str {
-        self.traits().name
+        self.properties().name
     }
 
     /// Returns whether leaders are expected to change by it.
     pub(crate) fn moves_leaders(self) -> bool {
-        self.traits().moves_leaders
+        self.properties().moves_leaders
     }
 
-    pub(crate) fn needs_disk(self) -> bool {
-        self.traits().needs_disk
+    pub(crate) fn needs_private_disk(self) -> bool {
+        self.properties().needs_disk
     }
 
-    /// Returns whether it needs a wall clock of the node's own.
-    pub(crate) fn needs_clock(self) -> bool {
+    pub(crate) fn needs_fake_clock(self) -> bool {
         matches!(self, Self::ClockJump | Self::ClockStrobe)
     }
 
-    /// Returns whether a node must exit on the fault of this name.
-    pub(crate) fn must_end(name: &str) -> bool {
+    pub(crate) fn node_must_exit(name: &str) -> bool {
         [Self::SyncError, Self::OldDirectory, Self::DamagedLog].iter().any(|it| it.name() == name)
     }
 
     /// Returns whether the other may start during this one. Faults that could mask each other would
     /// leave no evidence.
     fn may_overlap(self, other: Self) -> bool {
-        let lasting =
-            matches!(self, Self::Kill | Self::Pause | Self::Partition) || self.needs_clock();
+        let lasting = matches!(self, Self::Kill | Self::Pause | Self::Partition) || self.needs_fake_clock();
         lasting && matches!(other, Self::Kill | Self::Pause) && self != other
     }
 
     /// Returns whether it needs fixed membership: it uses a machine's data from bootstrap, or may
     /// leave a node that refuses to start.
-    pub(crate) fn needs_same_nodes(self) -> bool {
-        self.damages() || self == Self::OldDirectory
+    pub(crate) fn needs_fixed_membership(self) -> bool {
+        self.corrupts_data() || self == Self::OldDirectory
     }
 
-    /// Returns whether it damages what a node has stored.
-    pub(crate) fn damages(self) -> bool {
+    pub(crate) fn corrupts_data(self) -> bool {
         matches!(self, Self::BitFlip | Self::Truncate)
     }
 }
 
 /// When a fault may begin at the latest, and how long it may last: a day.
-const MS_MAX: u64 = 24 * 60 * 60 * 1000;
+const SCHEDULE_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 /// How far a clock may be off: ten years.
-const OFFSET_MS_MAX: u64 = 3_650 * MS_MAX;
+const OFFSET_MS_MAX: u64 = 3_650 * SCHEDULE_MS_MAX;
 /// The fault-free time before the first fault.
 const QUIET_MS: u64 = 500;
 /// The fault-free time between two faults.
@@ -204,37 +197,37 @@ const OVERLAP_PROBABILITY: f64 = 0.25;
 ///
 /// All faults of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Schedule {
+pub(crate) struct FaultSchedule {
     /// What it was drawn from.
     pub(crate) seed: u64,
     /// The faults, by when they begin.
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<FaultScheduleStep>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Step {
+pub(crate) struct FaultScheduleStep {
     /// When it begins, in milliseconds from the beginning of the main phase.
     pub(crate) at_ms: u64,
     /// How long it lasts. A membership change ends when the cluster is done with it.
     pub(crate) lasts_ms: u64,
     #[serde(flatten)]
-    pub(crate) fault: Fault,
+    pub(crate) fault: FaultSpec,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Fault {
-    pub(crate) name: Nemesis,
+pub(crate) struct FaultSpec {
+    pub(crate) name: FaultKind,
     #[serde(rename = "whom")]
-    pub(crate) target: Target,
+    pub(crate) target: FaultTarget,
     /// For a partition: its topology.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) shape: Option<Shape>,
+    pub(crate) shape: Option<PartitionShape>,
     /// For corruption: the part that is damaged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) part: Option<Part>,
+    pub(crate) part: Option<CorruptionTarget>,
     /// Of a membership change: which.
     #[serde(rename = "turn", default, skip_serializing_if = "Option::is_none")]
-    pub(crate) change: Option<MemberChange>,
+    pub(crate) change: Option<MembershipFaultKind>,
     /// Of a wrong clock: how far it is ahead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) offset_ms: Option<i64>,
@@ -243,7 +236,7 @@ pub(crate) struct Fault {
 /// The nodes that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Target {
+pub(crate) enum FaultTarget {
     Node(u32),
     /// Whichever node leads this shard.
     Leader(u32),
@@ -260,7 +253,7 @@ pub(crate) enum Target {
 /// possible one is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum MemberChange {
+pub(crate) enum MembershipFaultKind {
     Grow,
     /// The node that is hit leaves.
     Shrink,
@@ -275,7 +268,7 @@ pub(crate) enum MemberChange {
 /// The topology of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Shape {
+pub(crate) enum PartitionShape {
     /// The nodes that are hit are cut off from the others.
     Apart,
     /// One-way: the targets' outgoing traffic is dropped.
@@ -288,39 +281,31 @@ pub(crate) enum Shape {
     Ring,
 }
 
-impl Schedule {
+impl FaultSchedule {
     /// Draws faults of these kinds, in turn, for this long. At most two last at a time, of two
     /// kinds, beside a membership change.
-    pub(crate) fn draw(
-        kinds: &[Nemesis],
-        nodes: u32,
-        shards: u32,
-        main_ms: u64,
-        seed: u64,
-    ) -> Self {
+    pub(crate) fn generate(kinds: &[FaultKind], nodes: u32, shards: u32, main_ms: u64, seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
-        let (changes, kinds): (Vec<_>, Vec<_>) =
-            kinds.iter().partition(|kind| **kind == Nemesis::Membership);
-        let mut steps = Self::draw_breaks(&kinds, (nodes, shards), main_ms, &mut random);
+        let (changes, kinds): (Vec<_>, Vec<_>) = kinds.iter().partition(|kind| **kind == FaultKind::Membership);
+        let mut steps = Self::generate_fault_steps(&kinds, (nodes, shards), main_ms, &mut random);
         let mut at_ms = QUIET_MS;
         while !changes.is_empty() && at_ms < main_ms {
-            let fault = Fault::draw(Nemesis::Membership, nodes, shards, &mut random);
-            let lasts_ms = random.random_range(Nemesis::Membership.traits().lasts_ms);
-            steps.push(Step { at_ms, lasts_ms, fault });
+            let fault = FaultSpec::random(FaultKind::Membership, nodes, shards, &mut random);
+            let lasts_ms = random.random_range(FaultKind::Membership.properties().duration_ms);
+            steps.push(FaultScheduleStep { at_ms, lasts_ms, fault });
             at_ms += random.random_range(CHANGE_INTERVAL_MS);
         }
         steps.sort_by_key(|step| step.at_ms);
         Self { seed, steps }
     }
 
-    /// Draws what is broken, and healed again.
-    fn draw_breaks(
-        kinds: &[Nemesis],
+    fn generate_fault_steps(
+        kinds: &[FaultKind],
         (nodes, shards): (u32, u32),
         main_ms: u64,
         random: &mut StdRng,
-    ) -> Vec<Step> {
-        let mut steps: Vec<Step> = Vec::new();
+    ) -> Vec<FaultScheduleStep> {
+        let mut steps: Vec<FaultScheduleStep> = Vec::new();
         let (mut order, mut at_ms) = (Vec::new(), QUIET_MS);
         loop {
             if order.is_empty() {
@@ -328,7 +313,7 @@ impl Schedule {
                 order.shuffle(random);
             }
             let Some(name) = order.pop() else { break };
-            let lasts_ms = random.random_range(name.traits().lasts_ms);
+            let lasts_ms = random.random_range(name.properties().duration_ms);
             let overlaps = random.random_bool(OVERLAP_PROBABILITY);
             let begins_ms = match &steps[..] {
                 [before @ .., last] if overlaps && last.fault.name.may_overlap(name) => {
@@ -342,25 +327,25 @@ impl Schedule {
             if main_ms < begins_ms + lasts_ms {
                 break;
             }
-            let fault = Fault::draw(name, nodes, shards, random);
-            steps.push(Step { at_ms: begins_ms, lasts_ms, fault });
+            let fault = FaultSpec::random(name, nodes, shards, random);
+            steps.push(FaultScheduleStep { at_ms: begins_ms, lasts_ms, fault });
             at_ms = at_ms.max(begins_ms + lasts_ms) + random.random_range(GAP_MS);
         }
         steps
     }
 }
 
-impl Schedule {
+impl FaultSchedule {
     /// Returns what is wrong with a schedule that somebody wrote, for a cluster of this many nodes
     /// and shards.
-    pub(crate) fn mistake(&self, nodes: u32, shards: u32) -> Option<String> {
+    pub(crate) fn validation_error(&self, nodes: u32, shards: u32) -> Option<String> {
         self.steps.iter().enumerate().find_map(|(number, step)| {
             let (what, least, most) = match step.fault.target {
-                Target::Node(node) | Target::Majority(node) => ("node", node, nodes),
-                Target::Leader(shard) | Target::Others(shard) | Target::Follower(shard) => {
+                FaultTarget::Node(node) | FaultTarget::Majority(node) => ("node", node, nodes),
+                FaultTarget::Leader(shard) | FaultTarget::Others(shard) | FaultTarget::Follower(shard) => {
                     ("shard", shard, shards)
                 }
-                Target::All => ("node", 1, nodes),
+                FaultTarget::All => ("node", 1, nodes),
             };
             let name = step.fault.name.name();
             if !(1..=most).contains(&least) {
@@ -377,66 +362,70 @@ impl Schedule {
                 ));
             }
             let late_ms = step.at_ms.max(step.lasts_ms);
-            (MS_MAX < late_ms).then(|| {
-                format!("step {number} ({name}) says {late_ms} ms, where {MS_MAX}, a day, is the most")
+            (SCHEDULE_MS_MAX < late_ms).then(|| {
+                format!("step {number} ({name}) says {late_ms} ms, where {SCHEDULE_MS_MAX}, a day, is the most")
             })
         })
     }
 
-    pub(crate) fn kinds(&self) -> Vec<Nemesis> {
+    pub(crate) fn fault_kinds(&self) -> Vec<FaultKind> {
         let kinds: BTreeSet<_> = self.steps.iter().map(|step| step.fault.name).collect();
         kinds.into_iter().collect()
     }
 }
 
-impl Fault {
-    fn draw(name: Nemesis, nodes: u32, shards: u32, random: &mut StdRng) -> Self {
+impl FaultSpec {
+    fn random(name: FaultKind, nodes: u32, shards: u32, random: &mut StdRng) -> Self {
         let node = random.random_range(1..=nodes);
         let shard = random.random_range(1..=shards.max(1));
-        let one = [Target::Node(node), Target::Leader(shard), Target::Leader(shard)];
+        let one = [FaultTarget::Node(node), FaultTarget::Leader(shard), FaultTarget::Leader(shard)];
         let one = one[random.random_range(0..one.len())];
-        let many = [one, one, Target::Majority(node), Target::All];
+        let many = [one, one, FaultTarget::Majority(node), FaultTarget::All];
         let many = many[random.random_range(0..many.len())];
         let shapes = [
-            (Shape::Apart, one),
-            (Shape::Apart, Target::Majority(node)),
-            (Shape::Mute, one),
-            (Shape::Deaf, one),
-            (Shape::Bridge, one),
-            (Shape::Ring, Target::All),
+            (PartitionShape::Apart, one),
+            (PartitionShape::Apart, FaultTarget::Majority(node)),
+            (PartitionShape::Mute, one),
+            (PartitionShape::Deaf, one),
+            (PartitionShape::Bridge, one),
+            (PartitionShape::Ring, FaultTarget::All),
         ];
         // With three nodes everybody is a neighbour, so a ring cuts nothing.
         let usable = if nodes < 4 { shapes.len() - 1 } else { shapes.len() };
         let (shape, apart) = shapes[random.random_range(0..usable)];
-        let of =
-            |target| Self { name, target, shape: None, part: None, change: None, offset_ms: None };
+        let of = |target| Self { name, target, shape: None, part: None, change: None, offset_ms: None };
         match name {
-            Nemesis::Partition => Self { shape: Some(shape), ..of(apart) },
-            Nemesis::Kill | Nemesis::Pause | Nemesis::PowerCut => of(many),
-            Nemesis::Transfer | Nemesis::Snapshot | Nemesis::PowerCutAll | Nemesis::SlowSync => {
-                of(Target::All)
+            FaultKind::Partition => Self { shape: Some(shape), ..of(apart) },
+            FaultKind::Kill | FaultKind::Pause | FaultKind::PowerCut => of(many),
+            FaultKind::Transfer | FaultKind::Snapshot | FaultKind::PowerCutAll | FaultKind::SlowSync => {
+                of(FaultTarget::All)
             }
-            Nemesis::ClockJump | Nemesis::ClockStrobe => {
+            FaultKind::ClockJump | FaultKind::ClockStrobe => {
                 let sign = if random.random() { 1 } else { -1 };
                 Self { offset_ms: Some(sign << random.random_range(OFFSET_POWERS)), ..of(many) }
             }
-            Nemesis::Membership => {
-                use MemberChange::{Drain, Grow, Replace, ReplaceDead, Shrink};
+            FaultKind::Membership => {
+                use MembershipFaultKind::{Drain, Grow, Replace, ReplaceDead, Shrink};
                 let changes = [Grow, Shrink, Replace, ReplaceDead, Drain];
                 let change = Some(changes[random.random_range(0..changes.len())]);
                 Self { change, ..of(one) }
             }
-            Nemesis::DiskFull
-            | Nemesis::DiskFreeze
-            | Nemesis::SyncError
-            | Nemesis::OldDirectory
-            | Nemesis::DamagedLog => of(one),
-            Nemesis::BitFlip | Nemesis::Truncate => {
-                let parts = [Part::Snapshot, Part::Tail, Part::Middle, Part::Header];
+            FaultKind::DiskFull
+            | FaultKind::DiskFreeze
+            | FaultKind::SyncError
+            | FaultKind::OldDirectory
+            | FaultKind::DamagedLog => of(one),
+            FaultKind::BitFlip | FaultKind::Truncate => {
+                let parts = [
+                    CorruptionTarget::Snapshot,
+                    CorruptionTarget::Tail,
+                    CorruptionTarget::Middle,
+                    CorruptionTarget::Header,
+                ];
                 // A file that ends within a header ends before its payload, too.
-                let usable = if name == Nemesis::Truncate { parts.len() - 1 } else { parts.len() };
+                let usable = if name == FaultKind::Truncate { parts.len() - 1 } else { parts.len() };
                 let part = Some(parts[random.random_range(0..usable)]);
-                Self { part, ..of(Target::Node(node)) }
+                Self { part, ..of(FaultTarget::Node(node)) }
             }
         }
     }
@@ -448,25 +437,22 @@ mod tests {
 
     use super::*;
 
-    fn draw(seed: u64) -> Schedule {
-        Schedule::draw(Nemesis::value_variants(), 5, 6, 120_000, seed)
+    fn generate_schedule(seed: u64) -> FaultSchedule {
+        FaultSchedule::generate(FaultKind::value_variants(), 5, 6, 120_000, seed)
     }
 
     #[test]
-    fn a_seed_draws_the_same_faults_and_another_others() {
-        assert_eq!(draw(1), draw(1));
-        assert_ne!(draw(1), draw(2));
+    fn schedule_is_determined_by_its_seed() {
+        assert_eq!(generate_schedule(1), generate_schedule(1));
+        assert_ne!(generate_schedule(1), generate_schedule(2));
     }
 
     #[test]
-    fn every_kind_has_its_turn_and_all_end_in_time() {
+    fn schedule_has_every_fault_kind_and_ends_in_time() {
         for seed in 0..100 {
-            let schedule = draw(seed);
-            for kind in Nemesis::value_variants() {
-                assert!(
-                    schedule.steps.iter().any(|step| step.fault.name == *kind),
-                    "{seed} {kind:?}"
-                );
+            let schedule = generate_schedule(seed);
+            for kind in FaultKind::value_variants() {
+                assert!(schedule.steps.iter().any(|step| step.fault.name == *kind), "{seed} {kind:?}");
             }
             for step in &schedule.steps {
                 assert!(step.at_ms + step.lasts_ms <= 120_000, "{seed} {step:?}");
@@ -475,14 +461,14 @@ mod tests {
     }
 
     #[test]
-    fn at_most_two_faults_last_at_a_time_and_they_are_of_two_kinds() {
+    fn at_most_two_faults_overlap_and_their_kinds_differ() {
         let (mut pairs, mut alone) = (0, 0);
         for seed in 0..200 {
-            let often = [Nemesis::Kill, Nemesis::Pause, Nemesis::Partition];
-            for mut schedule in [draw(seed), Schedule::draw(&often, 5, 6, 600_000, seed)] {
-                schedule.steps.retain(|step| step.fault.name != Nemesis::Membership);
+            let often = [FaultKind::Kill, FaultKind::Pause, FaultKind::Partition];
+            for mut schedule in [generate_schedule(seed), FaultSchedule::generate(&often, 5, 6, 600_000, seed)] {
+                schedule.steps.retain(|step| step.fault.name != FaultKind::Membership);
                 for (i, one) in schedule.steps.iter().enumerate() {
-                    let lasts = |other: &&Step| one.at_ms <= other.at_ms + other.lasts_ms;
+                    let lasts = |other: &&FaultScheduleStep| one.at_ms <= other.at_ms + other.lasts_ms;
                     let with: Vec<_> = schedule.steps[..i].iter().filter(lasts).collect();
                     assert!(with.len() < 2, "{seed}: {with:?} {one:?}");
                     let same = with.iter().any(|other| other.fault.name == one.fault.name);
@@ -497,43 +483,42 @@ mod tests {
 
     #[test]
     fn schedule_keeps_other_faults_when_members_change() {
-        let others = [Nemesis::Kill, Nemesis::Partition];
-        let all = [Nemesis::Membership, Nemesis::Kill, Nemesis::Partition];
+        let others = [FaultKind::Kill, FaultKind::Partition];
+        let all = [FaultKind::Membership, FaultKind::Kill, FaultKind::Partition];
         for seed in 0..20 {
-            let mut steps = Schedule::draw(&all, 3, 6, 120_000, seed).steps;
+            let mut steps = FaultSchedule::generate(&all, 3, 6, 120_000, seed).steps;
             assert!(steps.is_sorted_by_key(|step| step.at_ms), "{seed}");
-            let changes = steps.extract_if(.., |step| step.fault.name == Nemesis::Membership);
-            let turns: Vec<_> =
-                changes.map(|step| step.fault.change.expect("it has one")).collect();
+            let changes = steps.extract_if(.., |step| step.fault.name == FaultKind::Membership);
+            let turns: Vec<_> = changes.map(|step| step.fault.change.expect("it has one")).collect();
             assert!(60 <= turns.len(), "{seed}: {turns:?}");
             assert!(
-                turns.contains(&MemberChange::ReplaceDead) && turns.contains(&MemberChange::Drain),
+                turns.contains(&MembershipFaultKind::ReplaceDead) && turns.contains(&MembershipFaultKind::Drain),
                 "{seed}"
             );
-            assert_eq!(steps, Schedule::draw(&others, 3, 6, 120_000, seed).steps);
+            assert_eq!(steps, FaultSchedule::generate(&others, 3, 6, 120_000, seed).steps);
         }
     }
 
     #[test]
-    fn a_schedule_is_read_back_as_it_was_written() {
-        let schedule = draw(7);
+    fn schedule_round_trips_through_json() {
+        let schedule = generate_schedule(7);
         let text = serde_json::to_string(&schedule).expect("it becomes JSON");
-        assert_eq!(serde_json::from_str::<Schedule>(&text).expect("it was just written"), schedule);
+        assert_eq!(serde_json::from_str::<FaultSchedule>(&text).expect("it was just written"), schedule);
     }
 
     #[test]
-    fn nothing_is_drawn_of_nothing() {
-        assert_eq!(Schedule::draw(&[], 3, 6, 60_000, 1).steps, []);
+    fn schedule_without_fault_kinds_is_empty() {
+        assert_eq!(FaultSchedule::generate(&[], 3, 6, 60_000, 1).steps, []);
     }
 
     #[test]
-    fn a_schedule_of_another_cluster_or_without_bounds_is_refused() {
-        let schedule = |step: &str| -> Schedule {
+    fn schedule_with_out_of_range_targets_or_times_is_refused() {
+        let schedule = |step: &str| -> FaultSchedule {
             serde_json::from_str(&format!("{{\"seed\":1,\"steps\":[{step}]}}")).expect(step)
         };
         let mistake = |whom: &str, at_ms: u64, lasts_ms: u64| {
             let times = format!("\"at_ms\":{at_ms},\"lasts_ms\":{lasts_ms}");
-            schedule(&format!("{{{times},\"name\":\"kill\",\"whom\":{whom}}}")).mistake(3, 6)
+            schedule(&format!("{{{times},\"name\":\"kill\",\"whom\":{whom}}}")).validation_error(3, 6)
         };
         let day_ms = 86_400_000;
         for right in [r#"{"node":3}"#, r#"{"majority":1}"#, r#"{"leader":6}"#, "\"all\""] {
@@ -554,7 +539,7 @@ mod tests {
         assert!(late.contains("86400001 ms"), "{late}");
         assert!(mistake("\"all\"", 1, u64::MAX).is_some());
         let far = r#"{"at_ms":1,"lasts_ms":1,"name":"clock-jump","whom":"all","offset_ms":-999999999999}"#;
-        assert!(schedule(far).mistake(3, 6).is_some_and(|said| said.contains("ten years")));
-        assert_eq!(draw(1).mistake(5, 6), None);
+        assert!(schedule(far).validation_error(3, 6).is_some_and(|said| said.contains("ten years")));
+        assert_eq!(generate_schedule(1).validation_error(5, 6), None);
     }
 }

@@ -15,21 +15,20 @@ use steadfast_cli::api::ops::{GetOp, Op, OpResult, PutOp};
 use steadfast_cli::api::txn::{TxnAnswer, TxnCondition, TxnRequest};
 use tokio::task::JoinSet;
 
-use crate::history::{Account, Answer, Function, Kind, Mode, Value};
-use crate::workload::connection::{leader, promise, sourced};
-use crate::workload::reply::{FOREIGN, Reply};
-use crate::workload::session::Session;
-use crate::workload::{FINAL_ATTEMPTS, Shared};
+use crate::history::{BankAccount, EventPayload, HistoryEventType, HistoryValue, OperationFunction, ReadMode};
+use crate::workload::connection::{declared_read_mode, leader_hint, payload_from_metadata};
+use crate::workload::reply::{OperationSuccess, UNPARSABLE_VALUE};
+use crate::workload::session::WorkloadClient;
+use crate::workload::{FINAL_READ_ATTEMPTS, WorkloadContext};
 
-const ACCOUNTS: u32 = 5;
-/// What is in each when a bank is opened.
-const BALANCE: i64 = 100;
+const ACCOUNTS_PER_BANK: u32 = 5;
+const INITIAL_BALANCE: i64 = 100;
 
-/// What clients do, and how often out of a hundred times.
-pub(super) const MIX: [(Act, u32); 2] = [(Act::Transfer, 65), (Act::Read, 35)];
+/// In percent.
+pub(super) const ACTION_WEIGHTS: [(BankAction, u32); 2] = [(BankAction::Transfer, 65), (BankAction::Read, 35)];
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Act {
+pub(super) enum BankAction {
     /// A transfer based on the client's possibly outdated view.
     Transfer,
     Read,
@@ -37,23 +36,23 @@ pub(super) enum Act {
 
 /// An account as it was seen, and as it is to be.
 #[derive(Clone, Copy, Debug)]
-struct Change {
-    from: Account,
-    to: Account,
+struct AccountUpdate {
+    from: BankAccount,
+    to: BankAccount,
 }
 
-pub(super) async fn run(mut session: Session) {
+pub(super) async fn run_bank_client(mut session: WorkloadClient) {
     // What this client saw last of a bank.
-    let mut held: BTreeMap<String, Vec<Account>> = BTreeMap::new();
-    while !session.shared.stopped() {
+    let mut held: BTreeMap<String, Vec<BankAccount>> = BTreeMap::new();
+    while !session.shared.is_stopped() {
         let bank = session.choose_key();
-        let act = session.draw(&MIX);
-        let seen = held.remove(&bank).filter(|_| matches!(act, Act::Transfer));
+        let act = session.pick_action(&ACTION_WEIGHTS);
+        let seen = held.remove(&bank).filter(|_| matches!(act, BankAction::Transfer));
         let by = session.shared.next_value();
-        let changes = seen.as_ref().map(|seen| changes(seen, by, &mut session.random));
+        let changes = seen.as_ref().map(|seen| plan_transfer(seen, by, &mut session.random));
         let now = match seen.zip(changes.filter(|changes| !changes.is_empty())) {
             Some((seen, changes)) => session.transfer(&bank, by, &seen, &changes).await,
-            None => session.balances(&bank).await,
+            None => session.read_balances(&bank).await,
         };
         if let Ok(now) = now {
             held.insert(bank, now);
@@ -62,15 +61,15 @@ pub(super) async fn run(mut session: Session) {
 }
 
 /// Reads all banks through every node.
-pub(super) async fn read_all(shared: &Arc<Shared>) {
+pub(super) async fn read_all_banks(shared: &Arc<WorkloadContext>) {
     let mut readers = JoinSet::new();
-    for node in shared.members() {
-        let mut session = Session::patient(shared, node, node);
+    for node in shared.member_indexes() {
+        let mut session = WorkloadClient::for_final_reads(shared, node, node);
         readers.spawn(async move {
-            for number in 0..session.shared.keys.used() {
-                let bank = session.shared.key(number);
-                for _ in 0..FINAL_ATTEMPTS {
-                    if session.balances(&bank).await.is_ok() {
+            for number in 0..session.shared.keys.used_count() {
+                let bank = session.shared.key_name(number);
+                for _ in 0..FINAL_READ_ATTEMPTS {
+                    if session.read_balances(&bank).await.is_ok() {
                         break;
                     }
                 }
@@ -81,54 +80,54 @@ pub(super) async fn read_all(shared: &Arc<Shared>) {
 }
 
 /// Returns the keys of a bank's accounts: all of its slot.
-pub(super) fn accounts(bank: &str) -> Vec<String> {
-    (0..ACCOUNTS).map(|account| key(bank, account)).collect()
+pub(super) fn account_keys(bank: &str) -> Vec<String> {
+    (0..ACCOUNTS_PER_BANK).map(|account| account_key(bank, account)).collect()
 }
 
-fn key(bank: &str, account: u32) -> String {
+fn account_key(bank: &str, account: u32) -> String {
     // The braces put it into the slot of the bank's own name, wherever they stand.
     format!("{bank}{{{bank}}}{account}")
 }
 
 /// Returns what a transfer changes: it opens a bank without accounts, and else moves some money from one
 /// account to another; nothing where none has any.
-fn changes(seen: &[Account], by: u64, random: &mut StdRng) -> Vec<Change> {
+fn plan_transfer(seen: &[BankAccount], by: u64, random: &mut StdRng) -> Vec<AccountUpdate> {
     if seen.is_empty() {
         let open = |account| {
-            let from = Account { account, balance: 0, by: 0, revision: 0 };
-            Change { from, to: Account { balance: BALANCE, by, ..from } }
+            let from = BankAccount { account, balance: 0, by: 0, revision: 0 };
+            AccountUpdate { from, to: BankAccount { balance: INITIAL_BALANCE, by, ..from } }
         };
-        return (0..ACCOUNTS).map(open).collect();
+        return (0..ACCOUNTS_PER_BANK).map(open).collect();
     }
-    let rich: Vec<&Account> = seen.iter().filter(|it| 0 < it.balance).collect();
+    let rich: Vec<&BankAccount> = seen.iter().filter(|it| 0 < it.balance).collect();
     if rich.is_empty() || seen.len() < 2 {
         return Vec::new();
     }
     let from = *rich[random.random_range(0..rich.len())];
-    let others: Vec<&Account> = seen.iter().filter(|it| it.account != from.account).collect();
+    let others: Vec<&BankAccount> = seen.iter().filter(|it| it.account != from.account).collect();
     let to = *others[random.random_range(0..others.len())];
     let amount = random.random_range(1..=from.balance);
     [(from, from.balance - amount), (to, to.balance.saturating_add(amount))]
-        .map(|(from, balance)| Change { from, to: Account { balance, by, ..from } })
+        .map(|(from, balance)| AccountUpdate { from, to: BankAccount { balance, by, ..from } })
         .to_vec()
 }
 
-impl Session {
+impl WorkloadClient {
     /// Reads all accounts of a bank at once.
-    async fn balances(&mut self, bank: &str) -> Result<Vec<Account>, Kind> {
-        let mode = Some(Mode::Linearizable);
-        let call = self.call(Function::Balances, bank, Answer { mode, ..Answer::default() });
-        let request = TxnRequest { then: reads(bank), ..TxnRequest::default() };
-        let (machine, begun) = self.begin(call);
-        let read = self.connection(machine).http().txn(&request).await;
-        let seen = read.as_ref().map(|it| found(&it.answer)).unwrap_or_default();
+    async fn read_balances(&mut self, bank: &str) -> Result<Vec<BankAccount>, HistoryEventType> {
+        let mode = Some(ReadMode::Linearizable);
+        let call = self.invocation(OperationFunction::Balances, bank, EventPayload { mode, ..EventPayload::default() });
+        let request = TxnRequest { then: account_read_ops(bank), ..TxnRequest::default() };
+        let (machine, begun) = self.begin_operation(call);
+        let read = self.connection(machine).http_client().txn(&request).await;
+        let seen = read.as_ref().map(|it| parse_account_reads(&it.answer)).unwrap_or_default();
         let reply = read.map_err(Into::into).map(|it| {
-            let (mode, accounts) = (promise(&it.facts), seen.clone());
-            let answer = Answer { mode, accounts, ..sourced(&it.facts) };
-            Reply { answer, leader: leader(&it.facts), saw: None }
+            let (mode, accounts) = (declared_read_mode(&it.facts), seen.clone());
+            let payload = EventPayload { mode, accounts, ..payload_from_metadata(&it.facts) };
+            OperationSuccess { payload, leader: leader_hint(&it.facts), observed: None }
         });
         // Whether it is executed or not changes nothing.
-        self.end(begun, bank, reply, false).await.map(|_| seen)
+        self.complete_operation(begun, bank, reply, false).await.map(|_| seen)
     }
 
     /// Changes accounts if they are as they were seen. Returns what is in them all then, as far as this
@@ -137,79 +136,79 @@ impl Session {
         &mut self,
         bank: &str,
         by: u64,
-        seen: &[Account],
-        changes: &[Change],
-    ) -> Result<Vec<Account>, Kind> {
+        seen: &[BankAccount],
+        changes: &[AccountUpdate],
+    ) -> Result<Vec<BankAccount>, HistoryEventType> {
         let accounts = changes.iter().map(|change| change.to).collect();
-        let asked = Answer { value: Value::One(by), accounts, ..Answer::default() };
-        let call = self.call(Function::Transfer, bank, asked);
+        let asked = EventPayload { value: HistoryValue::One(by), accounts, ..EventPayload::default() };
+        let call = self.invocation(OperationFunction::Transfer, bank, asked);
         let by_value = self.random.random_range(0..2) == 0;
-        let request = request(bank, changes, by_value);
-        let (machine, begun) = self.begin(call);
-        let done = match self.connection(machine).http().txn(&request).await {
+        let request = transfer_txn(bank, changes, by_value);
+        let (machine, begun) = self.begin_operation(call);
+        let done = match self.connection(machine).http_client().txn(&request).await {
             Ok(it) if !it.answer.succeeded => {
-                let now = found(&it.answer);
-                let current = Answer { accounts: now.clone(), ..sourced(&it.facts) };
-                self.refused(begun, "the accounts are not as they were seen".to_owned(), current);
+                let now = parse_account_reads(&it.answer);
+                let current = EventPayload { accounts: now.clone(), ..payload_from_metadata(&it.facts) };
+                self.record_failed_condition(begun, "the accounts are not as they were seen".to_owned(), current);
                 return Ok(now);
             }
             done => done,
         };
         let revision = done.as_ref().ok().and_then(|it| it.answer.revision).map(|it| it.0);
         let reply = done.map_err(Into::into).map(|it| {
-            let answer = Answer { value: Value::One(by), revision, ..sourced(&it.facts) };
-            Reply { answer, leader: leader(&it.facts), saw: None }
+            let payload = EventPayload { value: HistoryValue::One(by), revision, ..payload_from_metadata(&it.facts) };
+            OperationSuccess { payload, leader: leader_hint(&it.facts), observed: None }
         });
-        let ended = self.end(begun, bank, reply, true).await;
-        ended.map(|_| after(seen, changes, revision.unwrap_or_default()))
+        let ended = self.complete_operation(begun, bank, reply, true).await;
+        ended.map(|_| accounts_after_transfer(seen, changes, revision.unwrap_or_default()))
     }
 }
 
 /// Returns what is in all accounts after a transfer, if nobody else did anything.
-fn after(seen: &[Account], changes: &[Change], revision: u64) -> Vec<Account> {
-    let made = changes.iter().map(|change| Account { revision, ..change.to });
-    let is_old = |it: &&Account| changes.iter().all(|change| change.to.account != it.account);
-    let mut all: Vec<Account> = seen.iter().filter(is_old).copied().chain(made).collect();
+fn accounts_after_transfer(seen: &[BankAccount], changes: &[AccountUpdate], revision: u64) -> Vec<BankAccount> {
+    let made = changes.iter().map(|change| BankAccount { revision, ..change.to });
+    let is_old = |it: &&BankAccount| changes.iter().all(|change| change.to.account != it.account);
+    let mut all: Vec<BankAccount> = seen.iter().filter(is_old).copied().chain(made).collect();
     all.sort_unstable_by_key(|it| it.account);
     all
 }
 
 /// Returns a transfer: the changes, if the accounts are as they were seen; else all accounts are read.
-fn request(bank: &str, changes: &[Change], by_value: bool) -> TxnRequest {
-    let condition = |change: &Change| {
-        let Account { account, revision, .. } = change.from;
-        let key = Some(key(bank, account));
+fn transfer_txn(bank: &str, changes: &[AccountUpdate], by_value: bool) -> TxnRequest {
+    let condition = |change: &AccountUpdate| {
+        let BankAccount { account, revision, .. } = change.from;
+        let key = Some(account_key(bank, account));
         let blank = TxnCondition { key, ..TxnCondition::default() };
         match (revision, by_value) {
             (0, _) => TxnCondition { exists: Some(false), ..blank },
-            (_, true) => TxnCondition { value: Some(text(&change.from)), ..blank },
+            (_, true) => TxnCondition { value: Some(encode_account(&change.from)), ..blank },
             (_, false) => TxnCondition { revision: Some(Exact(revision)), ..blank },
         }
     };
-    let put = |change: &Change| {
-        let (key, value) = (Some(key(bank, change.to.account)), Some(text(&change.to)));
+    let put = |change: &AccountUpdate| {
+        let (key, value) = (Some(account_key(bank, change.to.account)), Some(encode_account(&change.to)));
         Op::Put(PutOp { key, value, ..PutOp::default() })
     };
     TxnRequest {
         conditions: changes.iter().map(condition).collect(),
         then: changes.iter().map(put).collect(),
-        otherwise: reads(bank),
+        otherwise: account_read_ops(bank),
     }
 }
 
-fn reads(bank: &str) -> Vec<Op> {
+fn account_read_ops(bank: &str) -> Vec<Op> {
     let read = |key| Op::Get(GetOp { key: Some(key), key64: None });
-    accounts(bank).into_iter().map(read).collect()
+    account_keys(bank).into_iter().map(read).collect()
 }
 
-/// Returns what the accounts' keys hold, by the answer to [`reads`].
-fn found(answer: &TxnAnswer) -> Vec<Account> {
-    let results = (0..ACCOUNTS).zip(&answer.results);
+/// Parses the response to [`account_read_ops`].
+fn parse_account_reads(response: &TxnAnswer) -> Vec<BankAccount> {
+    let results = (0..ACCOUNTS_PER_BANK).zip(&response.results);
     let found = results.filter_map(|(account, result)| match result {
         OpResult::Get(got) if got.found => {
-            let (balance, by) = parse(got.value.as_deref().unwrap_or_default());
+            let (balance, by) = parse_account(got.value.as_deref().unwrap_or_default());
             let revision = got.revision.map_or(0, |revision| revision.0);
-            Some(Account { account, balance, by, revision })
+            Some(BankAccount { account, balance, by, revision })
         }
         OpResult::Get(_) | OpResult::Put(_) | OpResult::Delete(_) | OpResult::Incr(_) => None,
     });
@@ -217,15 +216,15 @@ fn found(answer: &TxnAnswer) -> Vec<Account> {
 }
 
 /// What an account's key holds: `95.17`, left so by transfer 17.
-fn text(account: &Account) -> String {
+fn encode_account(account: &BankAccount) -> String {
     format!("{}.{}", account.balance, account.by)
 }
 
 /// Parses it. Foreign data becomes a value that nobody wrote, so the checker reports it.
-fn parse(text: &str) -> (i64, u64) {
+fn parse_account(text: &str) -> (i64, u64) {
     let parts = text.split_once('.');
     let read = parts.and_then(|(balance, by)| Some((balance.parse().ok()?, by.parse().ok()?)));
-    read.unwrap_or((0, FOREIGN))
+    read.unwrap_or((0, UNPARSABLE_VALUE))
 }
 
 #[cfg(test)]
@@ -235,15 +234,15 @@ mod tests {
 
     use super::*;
 
-    fn opened(by: u64, revision: u64) -> Vec<Account> {
-        let one = |account| Account { account, balance: BALANCE, by, revision };
-        (0..ACCOUNTS).map(one).collect()
+    fn opened_accounts(by: u64, revision: u64) -> Vec<BankAccount> {
+        let one = |account| BankAccount { account, balance: INITIAL_BALANCE, by, revision };
+        (0..ACCOUNTS_PER_BANK).map(one).collect()
     }
 
     #[test]
     fn all_accounts_of_a_bank_are_in_its_slot() {
         for bank in ["r3.0", "jepsen/1f-2a/17.4"] {
-            let accounts = accounts(bank);
+            let accounts = account_keys(bank);
             assert_eq!(accounts.len(), 5);
             for account in &accounts {
                 assert_eq!(slot::of(account.as_bytes()), slot::of(bank.as_bytes()), "{account}");
@@ -253,56 +252,52 @@ mod tests {
     }
 
     #[test]
-    fn money_is_moved_and_neither_made_nor_lost() {
+    fn transfers_conserve_the_total() {
         let mut random = StdRng::seed_from_u64(1);
-        let mut seen: Vec<Account> = Vec::new();
+        let mut seen: Vec<BankAccount> = Vec::new();
         for by in 1..1_000 {
-            let changes = changes(&seen, by, &mut random);
+            let changes = plan_transfer(&seen, by, &mut random);
             assert_eq!(changes.len(), if by == 1 { 5 } else { 2 });
-            for Change { from, to } in &changes {
+            for AccountUpdate { from, to } in &changes {
                 assert_eq!((from.account, to.by, to.revision), (to.account, by, from.revision));
                 assert!(0 <= to.balance && to.balance != from.balance, "{from:?} {to:?}");
             }
-            seen = after(&seen, &changes, by);
+            seen = accounts_after_transfer(&seen, &changes, by);
             assert_eq!(seen.iter().map(|it| it.balance).sum::<i64>(), 500, "{seen:?}");
-            assert!(seen.iter().map(|it| it.account).eq(0..ACCOUNTS), "{seen:?}");
+            assert!(seen.iter().map(|it| it.account).eq(0..ACCOUNTS_PER_BANK), "{seen:?}");
         }
         // What makes no sense is left to the checks, and nothing is changed by it.
-        let broke: Vec<_> = opened(1, 1).iter().map(|it| Account { balance: 0, ..*it }).collect();
-        assert!(changes(&broke, 9, &mut random).is_empty());
-        assert!(changes(&opened(1, 1)[..1], 9, &mut random).is_empty());
+        let broke: Vec<_> = opened_accounts(1, 1).iter().map(|it| BankAccount { balance: 0, ..*it }).collect();
+        assert!(plan_transfer(&broke, 9, &mut random).is_empty());
+        assert!(plan_transfer(&opened_accounts(1, 1)[..1], 9, &mut random).is_empty());
     }
 
     #[test]
     fn transfer_expects_the_accounts_last_seen() {
-        let from = Account { account: 0, balance: 95, by: 17, revision: 8 };
-        let changes = [Change { from, to: Account { balance: 90, by: 20, ..from } }];
-        let sent = |by_value| serde_json::json!(request("b", &changes, by_value));
+        let from = BankAccount { account: 0, balance: 95, by: 17, revision: 8 };
+        let changes = [AccountUpdate { from, to: BankAccount { balance: 90, by: 20, ..from } }];
+        let sent = |by_value| serde_json::json!(transfer_txn("b", &changes, by_value));
         let key = "b{b}0";
         assert_eq!(sent(false)["if"][0], serde_json::json!({ "key": key, "revision": "8" }));
         assert_eq!(sent(true)["if"][0], serde_json::json!({ "key": key, "value": "95.17" }));
         assert_eq!(sent(true)["then"][0]["put"]["value"], "90.20");
         assert_eq!(sent(true)["else"].as_array().map(Vec::len), Some(5));
-        let absent = [Change { from: Account { revision: 0, ..from }, ..changes[0] }];
-        let sent = serde_json::json!(request("b", &absent, true));
+        let absent = [AccountUpdate { from: BankAccount { revision: 0, ..from }, ..changes[0] }];
+        let sent = serde_json::json!(transfer_txn("b", &absent, true));
         assert_eq!(sent["if"][0], serde_json::json!({ "key": key, "exists": false }));
     }
 
     #[test]
     fn accounts_are_parsed_by_position() {
-        let answer = r#"{"succeeded":false,"results":[
+        let response = r#"{"succeeded":false,"results":[
     {"get":{"found":true,"value":"95.17","revision":"8"}}, {"get":{"found":false}},
     {"get":{"found":true,"value":"-5.18","revision":"9"}},
     {"get":{"found":true,"value":"95","revision":"9"}}, {"get":{"found":true,"value64":"_w"}}]}"#;
-        let found = found(&serde_json::from_str(answer).expect("it is an answer"));
-        let read = |account, balance, by, revision| Account { account, balance, by, revision };
+        let found = parse_account_reads(&serde_json::from_str(response).expect("it is an answer"));
+        let read = |account, balance, by, revision| BankAccount { account, balance, by, revision };
         // Foreign data is attributed to no transfer.
-        let expected = [
-            read(0, 95, 17, 8),
-            read(2, -5, 18, 9),
-            read(3, 0, FOREIGN, 9),
-            read(4, 0, FOREIGN, 0),
-        ];
+        let expected =
+            [read(0, 95, 17, 8), read(2, -5, 18, 9), read(3, 0, UNPARSABLE_VALUE, 9), read(4, 0, UNPARSABLE_VALUE, 0)];
         assert_eq!(found, expected);
     }
 }

@@ -21,68 +21,69 @@ use steadfast_cli::client::incr::Incr;
 use steadfast_cli::client::kv::{Condition, Consistency, Facts};
 use steadfast_cli::client::{Client, ClientError};
 
-use crate::history::{Answer, Kind, Mode, Value};
+use crate::history::{EventPayload, HistoryEventType, HistoryValue, ReadMode};
 use crate::workload::redis;
-use crate::workload::reply::{Expected, FOREIGN, Failure, Leader, Reply, SeenValue, number};
+use crate::workload::reply::{
+    LeaderHintFromReply, ObservedValue, OperationFailure, OperationSuccess, UNPARSABLE_VALUE, WritePrecondition,
+    parse_value,
+};
 
 #[derive(Debug)]
-pub(super) enum Connection {
+pub(super) enum WorkloadConnection {
     Http(Client),
-    Redis(redis::Connection),
+    Redis(redis::WorkloadRedisConnection),
 }
 
-impl Connection {
-    /// Returns the client of a connection that speaks HTTP.
-    pub(super) fn http(&self) -> &Client {
+impl WorkloadConnection {
+    pub(super) fn http_client(&self) -> &Client {
         match self {
             Self::Http(client) => client,
             Self::Redis(_) => unreachable!("what the workload can speak was checked"),
         }
     }
 
-    /// Returns a connection that speaks the Redis protocol.
-    pub(super) fn redis(&mut self) -> &mut redis::Connection {
+    pub(super) fn redis_connection(&mut self) -> &mut redis::WorkloadRedisConnection {
         match self {
             Self::Redis(connection) => connection,
             Self::Http(_) => unreachable!("what the workload can speak was checked"),
         }
     }
 
-    pub(super) async fn get(&mut self, key: &str, mode: Mode) -> Result<Reply, Failure> {
+    pub(super) async fn get(&mut self, key: &str, mode: ReadMode) -> Result<OperationSuccess, OperationFailure> {
         let client = match self {
             Self::Http(client) => client,
             Self::Redis(connection) => return connection.get(key).await,
         };
         let level = match mode {
-            Mode::Linearizable => Consistency::Linearizable,
-            Mode::Lease => Consistency::Lease,
-            Mode::Stale => Consistency::Stale { max_staleness_ms: None, min_revision: None },
+            ReadMode::Linearizable => Consistency::Linearizable,
+            ReadMode::Lease => Consistency::Lease,
+            ReadMode::Stale => Consistency::Stale { max_staleness_ms: None, min_revision: None },
         };
         let read = client.get(key.as_bytes(), level).await?;
-        let saw = read.found.as_ref().map(|found| SeenValue {
-            value: number(&found.value),
+        let observed = read.found.as_ref().map(|found| ObservedValue {
+            value: parse_value(&found.value),
             etag: found.etag.clone(),
             revision: Some(found.revision),
         });
-        let answer = Answer {
-            value: saw.as_ref().map_or(Value::Null, |saw| Value::One(saw.value)),
-            mode: promise(&read.facts),
+        let payload = EventPayload {
+            value: observed.as_ref().map_or(HistoryValue::Null, |observed| HistoryValue::One(observed.value)),
+            mode: declared_read_mode(&read.facts),
             revision: read.found.as_ref().map(|found| found.revision),
             ttl_ms: read.found.as_ref().and_then(|found| found.expires_in_ms),
-            ..sourced(&read.facts)
+            ..payload_from_metadata(&read.facts)
         };
-        Ok(Reply { answer, leader: leader(&read.facts), saw })
+        Ok(OperationSuccess { payload, leader: leader_hint(&read.facts), observed })
     }
 
     /// Reads the values of keys, each by itself.
-    pub(super) async fn get_all(&mut self, keys: &[String]) -> Result<Vec<Option<u64>>, Failure> {
+    pub(super) async fn get_all(&mut self, keys: &[String]) -> Result<Vec<Option<u64>>, OperationFailure> {
         if let Self::Redis(connection) = self {
             return connection.get_all(keys).await;
         }
         let mut values = Vec::new();
         for key in keys {
-            let read = self.get(key, Mode::Linearizable).await?;
-            values.push(read.saw.map(|saw| saw.value));
+            let read = self.get(key, ReadMode::Linearizable).await?;
+            values.push(read.observed.map(|saw| saw.value));
         }
         Ok(values)
     }
@@ -93,108 +94,106 @@ impl Connection {
         key: &str,
         (value, bytes): (u64, usize),
         ttl_ms: Option<u64>,
-        expected: Expected,
-    ) -> Result<Reply, Failure> {
+        expected: WritePrecondition,
+    ) -> Result<OperationSuccess, OperationFailure> {
         let client = match self {
             Self::Http(client) => client,
             Self::Redis(connection) => return connection.set(key, value, expected).await,
         };
         let condition = match expected {
-            Expected::Anything => Condition::Always,
-            Expected::Absent => Condition::Absent,
-            Expected::Seen(saw) => Condition::EtagIs(saw.etag),
+            WritePrecondition::None => Condition::Always,
+            WritePrecondition::Absent => Condition::Absent,
+            WritePrecondition::Unchanged(observed) => Condition::EtagIs(observed.etag),
         };
         let body = Bytes::from(format!("{value:0bytes$}"));
         let stored = client.put(key.as_bytes(), body, ttl_ms, &condition).await?;
         let revision = Some(stored.revision);
-        let answer = Answer { revision, ttl_ms: stored.expires_in_ms, ..sourced(&stored.facts) };
-        let saw = Some(SeenValue { value, etag: stored.etag, revision });
-        Ok(Reply { answer, leader: leader(&stored.facts), saw })
+        let payload = EventPayload { revision, ttl_ms: stored.expires_in_ms, ..payload_from_metadata(&stored.facts) };
+        let observed = Some(ObservedValue { value, etag: stored.etag, revision });
+        Ok(OperationSuccess { payload, leader: leader_hint(&stored.facts), observed })
     }
 
-    pub(super) async fn delete(&mut self, key: &str) -> Result<Reply, Failure> {
+    pub(super) async fn delete(&mut self, key: &str) -> Result<OperationSuccess, OperationFailure> {
         let client = match self {
             Self::Http(client) => client,
             Self::Redis(connection) => return connection.delete(key).await,
         };
         let deleted = client.delete(key.as_bytes(), &Condition::Always).await?;
         let revision = deleted.existed.then_some(deleted.revision);
-        let answer = Answer { revision, ..sourced(&deleted.facts) };
-        Ok(Reply { answer, leader: leader(&deleted.facts), saw: None })
+        let payload = EventPayload { revision, ..payload_from_metadata(&deleted.facts) };
+        Ok(OperationSuccess { payload, leader: leader_hint(&deleted.facts), observed: None })
     }
 
     /// Adds one to a number. Its value is the sum.
-    pub(super) async fn increment(&mut self, key: &str) -> Result<Reply, Failure> {
+    pub(super) async fn increment(&mut self, key: &str) -> Result<OperationSuccess, OperationFailure> {
         let client = match self {
             Self::Http(client) => client,
             Self::Redis(connection) => return connection.increment(key).await,
         };
         let counted = client.incr(key.as_bytes(), &Incr::default(), &Condition::Always).await?;
-        let value = Value::One(u64::try_from(counted.value()).unwrap_or(FOREIGN));
+        let value = HistoryValue::One(u64::try_from(counted.value()).unwrap_or(UNPARSABLE_VALUE));
         let revision = Some(counted.answer.revision.0);
-        let answer = Answer { value, revision, ..sourced(&counted.facts) };
-        Ok(Reply { answer, leader: leader(&counted.facts), saw: None })
+        let payload = EventPayload { value, revision, ..payload_from_metadata(&counted.facts) };
+        Ok(OperationSuccess { payload, leader: leader_hint(&counted.facts), observed: None })
     }
 }
 
-impl From<ClientError> for Failure {
+impl From<ClientError> for OperationFailure {
     fn from(error: ClientError) -> Self {
         let (kind, why) = match &error {
-            ClientError::Problem { problem, .. } => of_problem(problem),
-            ClientError::BadEndpoint { .. } => (Kind::Fail, "bad-endpoint".to_owned()),
+            ClientError::Problem { problem, .. } => classify_problem(problem),
+            ClientError::BadEndpoint { .. } => (HistoryEventType::Fail, "bad-endpoint".to_owned()),
             ClientError::Unreachable { tried } => {
                 let why = tried.first().map_or("", |(_, why)| why.as_str());
-                (Kind::Fail, format!("not sent: {why}"))
+                (HistoryEventType::Fail, format!("not sent: {why}"))
             }
-            ClientError::NoAnswer { why, .. } => (Kind::Info, format!("no answer: {why}")),
-            ClientError::Strange { why, .. } => (Kind::Info, format!("strange: {why}")),
+            ClientError::NoAnswer { why, .. } => (HistoryEventType::Info, format!("no answer: {why}")),
+            ClientError::Strange { why, .. } => (HistoryEventType::Info, format!("strange: {why}")),
         };
         let leader = if let ClientError::Problem { problem, .. } = &error {
-            problem.leader.as_ref().map(|it| Leader::Node(it.id))
+            problem.leader.as_ref().map(|it| LeaderHintFromReply::Node(it.id))
         } else {
             None
         };
         // A condition that does not hold was decided by a leader.
-        let current = error.current().filter(|_| kind == Kind::Fail);
-        let current = current.map(|it| Answer { revision: it.revision, ..sourced(&it.facts) });
+        let current = error.current().filter(|_| kind == HistoryEventType::Fail);
+        let current = current.map(|it| EventPayload { revision: it.revision, ..payload_from_metadata(&it.facts) });
         Self { kind, why, leader, current }
     }
 }
 
-fn of_problem(problem: &Problem) -> (Kind, String) {
+fn classify_problem(problem: &Problem) -> (HistoryEventType, String) {
     let Problem { status, code, outcome, .. } = problem;
     match (status, outcome) {
-        (400..500 | 503 | 507, Outcome::NotApplied) => (Kind::Fail, format!("{status} {code}")),
+        (400..500 | 503 | 507, Outcome::NotApplied) => (HistoryEventType::Fail, format!("{status} {code}")),
         (400..500 | 503 | 507, Outcome::Unknown) => {
-            (Kind::Info, format!("{status} {code}, yet its outcome is unknown"))
+            (HistoryEventType::Info, format!("{status} {code}, yet its outcome is unknown"))
         }
-        _ => (Kind::Info, format!("{status} {code}")),
+        _ => (HistoryEventType::Info, format!("{status} {code}")),
     }
 }
 
-/// Returns a response's metadata.
-pub(super) fn sourced(facts: &Facts) -> Answer {
-    Answer {
+pub(super) fn payload_from_metadata(facts: &Facts) -> EventPayload {
+    EventPayload {
         node: Some(facts.node),
         shard: Some(facts.shard),
         applied: Some(facts.applied),
         term: facts.term.parse().ok(),
         log_time_ms: Some(facts.log_time_ms),
         staleness_ms: facts.staleness_ms,
-        ..Answer::default()
+        ..EventPayload::default()
     }
 }
 
-pub(super) fn leader(facts: &Facts) -> Option<Leader> {
-    facts.leader.map(Leader::Node)
+pub(super) fn leader_hint(facts: &Facts) -> Option<LeaderHintFromReply> {
+    facts.leader.map(LeaderHintFromReply::Node)
 }
 
-/// Returns what an answer promises.
-pub(super) fn promise(facts: &Facts) -> Option<Mode> {
+pub(super) fn declared_read_mode(facts: &Facts) -> Option<ReadMode> {
     match facts.consistency.as_str() {
-        "linearizable" => Some(Mode::Linearizable),
-        "lease" => Some(Mode::Lease),
-        "stale" => Some(Mode::Stale),
+        "linearizable" => Some(ReadMode::Linearizable),
+        "lease" => Some(ReadMode::Lease),
+        "stale" => Some(ReadMode::Stale),
         _ => None,
     }
 }
@@ -205,7 +204,7 @@ mod tests {
 
     use super::*;
 
-    fn problem(status: u16, outcome: Outcome) -> ClientError {
+    fn problem_error(status: u16, outcome: Outcome) -> ClientError {
         let problem = Problem {
             code: "some-code".to_owned(),
             title: String::new(),
@@ -222,27 +221,27 @@ mod tests {
     }
 
     #[track_caller]
-    fn check(error: ClientError, write: Kind) {
+    fn assert_classified_as(error: ClientError, write: HistoryEventType) {
         let text = error.to_string();
-        assert_eq!(Failure::from(error).kind, write, "{text}");
+        assert_eq!(OperationFailure::from(error).kind, write, "{text}");
     }
 
     #[test]
-    fn statuses_are_classified_by_the_contract() {
+    fn http_statuses_are_classified_as_fail_or_info() {
         for status in [400, 404, 408, 409, 412, 413, 421, 429, 503, 507] {
-            check(problem(status, Outcome::NotApplied), Kind::Fail);
+            assert_classified_as(problem_error(status, Outcome::NotApplied), HistoryEventType::Fail);
         }
         for status in [500, 502, 504, 302] {
-            check(problem(status, Outcome::Unknown), Kind::Info);
+            assert_classified_as(problem_error(status, Outcome::Unknown), HistoryEventType::Info);
         }
     }
 
     #[test]
     fn body_that_contradicts_its_status_is_not_trusted() {
-        check(problem(504, Outcome::NotApplied), Kind::Info);
-        check(problem(500, Outcome::NotApplied), Kind::Info);
-        check(problem(503, Outcome::Unknown), Kind::Info);
-        assert!(Failure::from(problem(503, Outcome::Unknown)).why.contains("yet"));
+        assert_classified_as(problem_error(504, Outcome::NotApplied), HistoryEventType::Info);
+        assert_classified_as(problem_error(500, Outcome::NotApplied), HistoryEventType::Info);
+        assert_classified_as(problem_error(503, Outcome::Unknown), HistoryEventType::Info);
+        assert!(OperationFailure::from(problem_error(503, Outcome::Unknown)).why.contains("yet"));
     }
 
     #[test]
@@ -250,9 +249,9 @@ mod tests {
         let endpoint = "http://127.0.0.1:7301".to_owned();
         let why = "reset".to_owned();
         let tried = vec![(endpoint.clone(), "refused".to_owned())];
-        check(ClientError::Unreachable { tried }, Kind::Fail);
+        assert_classified_as(ClientError::Unreachable { tried }, HistoryEventType::Fail);
         let (e, w) = (endpoint.clone(), why.clone());
-        check(ClientError::NoAnswer { endpoint: e, why: w, mutates: true }, Kind::Info);
-        check(ClientError::Strange { endpoint, why, mutates: true }, Kind::Info);
+        assert_classified_as(ClientError::NoAnswer { endpoint: e, why: w, mutates: true }, HistoryEventType::Info);
+        assert_classified_as(ClientError::Strange { endpoint, why, mutates: true }, HistoryEventType::Info);
     }
 }

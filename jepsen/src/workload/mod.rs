@@ -33,7 +33,7 @@ use steadfast_cli::client::{Client, ClientError};
 use steadfast_cli::launch::RedisPorts;
 use tokio::task::JoinSet;
 
-use crate::history::{Mode, Recorder};
+use crate::history::{HistoryRecorder, ReadMode};
 
 mod bank;
 mod connection;
@@ -44,23 +44,22 @@ mod reply;
 mod session;
 mod set;
 
-use session::Session;
+use session::WorkloadClient;
 
 /// How long one final read may take, and how often it is tried.
-const FINAL_TIMEOUT: Duration = Duration::from_secs(5);
-const FINAL_ATTEMPTS: usize = 6;
+const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(5);
+const FINAL_READ_ATTEMPTS: usize = 6;
 /// The memory limit of a node in the `cache` workload.
 pub(crate) const CACHE_BYTES_MAX: u64 = 1 << 20;
-/// Bytes of each of their values.
 const CACHE_VALUE_BYTES: usize = 16 << 10;
-/// How many of them are in use: twice as many as there is room for.
+/// Keys in use: twice as many as fit in memory.
 const CACHE_KEYS: u32 = 128;
 /// Clients of a node that read in the end.
 const FINAL_READERS: usize = 8;
 
 /// What clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Workload {
+pub(crate) enum WorkloadKind {
     /// Reads, writes, swaps and deletes of a few keys.
     Register,
     /// Contended compare-and-swap on a few keys, by version.
@@ -83,7 +82,7 @@ pub(crate) enum Workload {
 
 /// What clients speak.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Protocol {
+pub(crate) enum WorkloadProtocol {
     /// HTTP.
     #[default]
     Http,
@@ -91,7 +90,7 @@ pub(crate) enum Protocol {
     Redis,
 }
 
-impl Workload {
+impl WorkloadKind {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Register => "register",
@@ -106,44 +105,38 @@ impl Workload {
         }
     }
 
-    /// Returns what its clients speak by default.
-    pub(crate) fn protocol(self) -> Protocol {
-        if matches!(self, Self::Append | Self::Queue) { Protocol::Redis } else { Protocol::Http }
+    pub(crate) fn default_protocol(self) -> WorkloadProtocol {
+        if matches!(self, Self::Append | Self::Queue) { WorkloadProtocol::Redis } else { WorkloadProtocol::Http }
     }
 
-    /// Returns why the workload does not support this protocol, if so.
-    pub(crate) fn unsupported(self, protocol: Protocol) -> Option<&'static str> {
-        if protocol == Protocol::Http && self.protocol() == Protocol::Redis {
+    pub(crate) fn why_unsupported(self, protocol: WorkloadProtocol) -> Option<&'static str> {
+        if protocol == WorkloadProtocol::Http && self.default_protocol() == WorkloadProtocol::Redis {
             return Some("its clients speak only the Redis protocol");
         }
         let needs_versions =
-            matches!(self, Self::Ttl | Self::Cache | Self::Bank) && protocol == Protocol::Redis;
-        needs_versions.then_some(
-            "it is checked by versions and log times, which answers over Redis do not name",
-        )
+            matches!(self, Self::Ttl | Self::Cache | Self::Bank) && protocol == WorkloadProtocol::Redis;
+        needs_versions.then_some("it is checked by versions and log times, which answers over Redis do not name")
     }
 
-    pub(crate) fn evicts(self) -> bool {
+    pub(crate) fn allows_eviction(self) -> bool {
         self == Self::Cache
     }
 
-    /// Returns how many bytes each value has at least: numbers begin with zeros.
-    fn value_bytes(self) -> usize {
-        if self.evicts() { CACHE_VALUE_BYTES } else { 0 }
+    /// Numbers are padded with zeros to this length.
+    fn value_bytes_min(self) -> usize {
+        if self.allows_eviction() { CACHE_VALUE_BYTES } else { 0 }
     }
 
-    /// Returns the modes that its clients read in.
-    pub(crate) fn modes(self, protocol: Protocol) -> &'static [Mode] {
+    pub(crate) fn read_modes(self, protocol: WorkloadProtocol) -> &'static [ReadMode] {
         let in_all = matches!(self, Self::Register | Self::Cas | Self::Ttl | Self::Cache);
-        if in_all && protocol == Protocol::Http {
-            &[Mode::Linearizable, Mode::Lease, Mode::Stale]
+        if in_all && protocol == WorkloadProtocol::Http {
+            &[ReadMode::Linearizable, ReadMode::Lease, ReadMode::Stale]
         } else {
-            &[Mode::Linearizable]
+            &[ReadMode::Linearizable]
         }
     }
 
-    /// Returns the keys of a run with this many shards.
-    pub(crate) fn keys(self, shards: u32, protocol: Protocol) -> Keys {
+    pub(crate) fn key_pool(self, shards: u32, protocol: WorkloadProtocol) -> RotatingKeyPool {
         let (count, operations) = match self {
             // Many clients for one key.
             Self::Cas => (shards, 1000),
@@ -157,53 +150,52 @@ impl Workload {
             Self::Set => (1, 1),
         };
         // Without versions an order has to be searched for, which takes long where there is much to order.
-        let is_searched = protocol == Protocol::Redis && matches!(self, Self::Register | Self::Cas);
-        Keys::new(shards, count, if is_searched { 150 } else { operations })
+        let is_searched = protocol == WorkloadProtocol::Redis && matches!(self, Self::Register | Self::Cas);
+        RotatingKeyPool::new(shards, count, if is_searched { 150 } else { operations })
     }
 
-    /// Starts this many clients.
-    pub(crate) fn start(self, shared: &Arc<Shared>, concurrency: usize) -> JoinSet<()> {
+    pub(crate) fn spawn_clients(self, shared: &Arc<WorkloadContext>, concurrency: usize) -> JoinSet<()> {
         let mut clients = JoinSet::new();
         for number in 0..concurrency {
-            let session = Session::new(shared, number);
+            let session = WorkloadClient::new(shared, number);
             match self {
-                Self::Set => clients.spawn(set::run(session)),
-                Self::Bank => clients.spawn(bank::run(session)),
-                Self::Append | Self::Queue => clients.spawn(lists::run(session, self)),
+                Self::Set => clients.spawn(set::run_set_client(session)),
+                Self::Bank => clients.spawn(bank::run_bank_client(session)),
+                Self::Append | Self::Queue => clients.spawn(lists::run_list_client(session, self)),
                 Self::Register | Self::Cas | Self::Counter | Self::Ttl | Self::Cache => {
-                    clients.spawn(registers::run(session, registers::mix(self)))
+                    clients.spawn(registers::run_register_client(session, registers::action_weights(self)))
                 }
             };
         }
         clients
     }
 
-    /// Has all clients end once they have their answers.
-    pub(crate) async fn finish(shared: &Shared, clients: JoinSet<()>) {
+    /// Waits for their pending operations.
+    pub(crate) async fn stop_clients(shared: &WorkloadContext, clients: JoinSet<()>) {
         shared.stop.store(true, Ordering::Relaxed);
         clients.join_all().await;
     }
 
     /// Reads every key through every node.
-    pub(crate) async fn read_all(self, shared: &Arc<Shared>) {
+    pub(crate) async fn run_final_reads(self, shared: &Arc<WorkloadContext>) {
         match self {
             Self::Register | Self::Cas | Self::Counter | Self::Ttl | Self::Cache => {
-                registers::read_all(self, shared).await;
+                registers::read_all_registers(self, shared).await;
             }
-            Self::Set => set::read_all(shared).await,
-            Self::Bank => bank::read_all(shared).await,
-            Self::Append | Self::Queue => lists::read_all(self, shared).await,
+            Self::Set => set::read_whole_set(shared).await,
+            Self::Bank => bank::read_all_banks(shared).await,
+            Self::Append | Self::Queue => lists::read_all_lists(self, shared).await,
         }
     }
 
     /// Deletes the run's keys, best effort, to leave an existing cluster as it was.
     ///
     /// That is no part of the history.
-    pub(crate) async fn clean(self, shared: &Shared, client: &Client) {
+    pub(crate) async fn delete_keys(self, shared: &WorkloadContext, client: &Client) {
         let elements = shared.values.load(Ordering::Relaxed);
-        let keys = if self == Self::Set { elements } else { shared.keys.used() };
-        for key in (0..keys).map(|number| shared.key(number)) {
-            let keys = if self == Self::Bank { bank::accounts(&key) } else { vec![key] };
+        let keys = if self == Self::Set { elements } else { shared.keys.used_count() };
+        for key in (0..keys).map(|number| shared.key_name(number)) {
+            let keys = if self == Self::Bank { bank::account_keys(&key) } else { vec![key] };
             for key in keys {
                 // What is left is named like the run, and harmless.
                 drop(client.delete(key.as_bytes(), &Condition::Always).await);
@@ -213,47 +205,46 @@ impl Workload {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
+pub(crate) struct OutcomeCounters {
     pub(crate) ok: AtomicU64,
     pub(crate) fail: AtomicU64,
     pub(crate) info: AtomicU64,
 }
 
-/// What all clients of a run share.
 #[derive(Debug)]
-pub(crate) struct Shared {
-    pub(crate) recorder: Arc<Recorder>,
+pub(crate) struct WorkloadContext {
+    pub(crate) recorder: Arc<HistoryRecorder>,
     /// The machines that they use, not all of which need be members.
-    pub(crate) machines: Vec<Machine>,
-    pub(crate) counts: Counts,
+    pub(crate) machines: Vec<TestMachine>,
+    pub(crate) counts: OutcomeCounters,
     seed: u64,
     prefix: String,
-    protocol: Protocol,
+    protocol: WorkloadProtocol,
     token: Option<Token>,
     stop: AtomicBool,
     processes: AtomicU64,
     values: AtomicU64,
-    /// The least that each value has.
+    /// The minimum size of a value.
     value_bytes: usize,
-    keys: Keys,
+    keys: RotatingKeyPool,
 }
 
-impl Shared {
+impl WorkloadContext {
     /// Returns what the clients of a run share, which speak HTTP. It writes to keys that begin with `prefix`.
     pub(crate) fn new(
-        recorder: Arc<Recorder>,
-        machines: Vec<Machine>,
+        recorder: Arc<HistoryRecorder>,
+        machines: Vec<TestMachine>,
         prefix: String,
         seed: u64,
-        keys: Keys,
+        keys: RotatingKeyPool,
     ) -> Self {
         Self {
             recorder,
             machines,
-            counts: Counts::default(),
+            counts: OutcomeCounters::default(),
             seed,
             prefix,
-            protocol: Protocol::Http,
+            protocol: WorkloadProtocol::Http,
             token: None,
             stop: AtomicBool::new(false),
             processes: AtomicU64::new(0),
@@ -265,17 +256,17 @@ impl Shared {
 
     pub(crate) fn with_workload(
         self,
-        workload: Workload,
-        protocol: Protocol,
+        workload: WorkloadKind,
+        protocol: WorkloadProtocol,
         token: Option<Token>,
     ) -> Self {
-        Self { protocol, token, value_bytes: workload.value_bytes(), ..self }
+        Self { protocol, token, value_bytes: workload.value_bytes_min(), ..self }
     }
 
-    /// Returns the places of the machines whose nodes belong to the cluster, as far as is known.
-    fn members(&self) -> Vec<usize> {
+    /// Returns the indexes of the machines known to be cluster members.
+    fn member_indexes(&self) -> Vec<usize> {
         let places = 0..self.machines.len();
-        places.filter(|place| self.machines[*place].node().is_some()).collect()
+        places.filter(|place| self.machines[*place].node_id().is_some()).collect()
     }
 
     fn next_process(&self) -> u64 {
@@ -286,17 +277,16 @@ impl Shared {
         self.values.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn stopped(&self) -> bool {
+    fn is_stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 
-    fn key(&self, number: u64) -> String {
-        self.keys.name(&self.prefix, number)
+    fn key_name(&self, number: u64) -> String {
+        self.keys.key_name(&self.prefix, number)
     }
 }
 
-/// Returns a client of these nodes that shows the token, if there is one.
-pub(crate) fn client(
+pub(crate) fn build_client(
     endpoints: &[String],
     timeout: Option<Duration>,
     token: Option<&Token>,
@@ -310,7 +300,7 @@ pub(crate) fn client(
 /// A machine keeps its number and addresses for the whole run, but its node id may change: a
 /// removed node is succeeded by a new one on an empty directory. So ids are learned from the nodes.
 #[derive(Clone, Debug)]
-pub(crate) struct Machine {
+pub(crate) struct TestMachine {
     /// Where it serves clients over HTTP.
     pub(crate) endpoint: String,
     /// Where it serves those that speak the Redis protocol, if it does.
@@ -319,18 +309,18 @@ pub(crate) struct Machine {
     node: Arc<AtomicU32>,
 }
 
-impl Machine {
+impl TestMachine {
     /// Returns a machine whose node has this id; `None`: it belongs to no cluster.
     pub(crate) fn new(node: Option<u32>, endpoint: String) -> Self {
         Self { endpoint, redis: None, node: Arc::new(AtomicU32::new(node.unwrap_or(0))) }
     }
 
-    /// Returns the id of its node, by the node's last word; `None`: it belongs to no cluster.
-    pub(crate) fn node(&self) -> Option<u32> {
+    /// Returns its node's last reported id; `None`: it belongs to no cluster.
+    pub(crate) fn node_id(&self) -> Option<u32> {
         Some(self.node.load(Ordering::Relaxed)).filter(|node| *node != 0)
     }
 
-    pub(crate) fn set_node(&self, node: Option<u32>) {
+    pub(crate) fn set_node_id(&self, node: Option<u32>) {
         self.node.store(node.unwrap_or(0), Ordering::Relaxed);
     }
 }
@@ -341,34 +331,33 @@ impl Machine {
 /// to successive shards, assuming the slot layout of a new cluster; another layout only skews the
 /// spread.
 #[derive(Debug)]
-pub(crate) struct Keys {
-    /// Those in use, and how often each was.
+pub(crate) struct RotatingKeyPool {
+    /// The active keys and their use counts.
     active: Mutex<Vec<(u64, u64)>>,
     next: AtomicU64,
     shards: u32,
     /// Operations after which a key retires.
-    operations: u64,
+    operations_per_key: u64,
 }
 
-impl Keys {
+impl RotatingKeyPool {
     /// Creates the active keys for these shards, with their lifetime in operations.
-    fn new(shards: u32, count: u32, operations: u64) -> Self {
+    fn new(shards: u32, count: u32, operations_per_key: u64) -> Self {
         let count = u64::from(count.max(1));
         let active = (0..count).map(|number| (number, 0)).collect();
         let next = AtomicU64::new(count);
-        Self { active: Mutex::new(active), next, shards: shards.max(1), operations }
+        Self { active: Mutex::new(active), next, shards: shards.max(1), operations_per_key }
     }
 
     /// Returns the name of a key. What follows the number puts it into its shard.
-    fn name(&self, prefix: &str, number: u64) -> String {
+    fn key_name(&self, prefix: &str, number: u64) -> String {
         let shard = u32::try_from(number % u64::from(self.shards)).unwrap_or_default() + 1;
         let name = |more: u32| format!("{prefix}{number}.{more}");
-        let is_there = |name: &String| self.shard(name) == shard;
+        let is_there = |name: &String| self.shard_of_key(name) == shard;
         (0..).map(name).find(is_there).expect("each shard has slots, and names reach them all")
     }
 
-    /// Returns how many there were.
-    fn used(&self) -> u64 {
+    fn used_count(&self) -> u64 {
         self.next.load(Ordering::Relaxed)
     }
 
@@ -380,7 +369,7 @@ impl Keys {
         let (number, uses) = &mut active[((fraction * (last + 1) as f64) as usize).min(last)];
         *uses += 1;
         let chosen = *number;
-        if self.operations <= *uses {
+        if self.operations_per_key <= *uses {
             (*number, *uses) = (self.next.fetch_add(1, Ordering::Relaxed), 0);
         }
         chosen
@@ -388,7 +377,7 @@ impl Keys {
 
     /// Returns the shard of a key in a cluster that was bootstrapped with so many, from 1: their
     /// ranges of slots are as equal as can be, one after another.
-    fn shard(&self, key: &str) -> u32 {
+    fn shard_of_key(&self, key: &str) -> u32 {
         let slot = u32::from(slot::of(key.as_bytes()));
         let begins = |shard: u32| (shard - 1) * u32::from(slot::COUNT) / self.shards;
         (1..=self.shards).rev().find(|&shard| begins(shard) <= slot).unwrap_or(1)
@@ -400,28 +389,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_retire_and_others_take_their_place() {
-        let keys = Keys::new(6, 2, 1000);
+    fn retired_keys_are_replaced_by_new_ones() {
+        let keys = RotatingKeyPool::new(6, 2, 1000);
         for _ in 0..1000 {
             assert_eq!(keys.choose(0.0), 0);
         }
         assert_eq!(keys.choose(0.0), 2);
         assert_eq!(keys.choose(0.999), 1);
-        assert_eq!(keys.used(), 3);
+        assert_eq!(keys.used_count(), 3);
     }
 
     #[test]
-    fn key_after_key_is_of_the_next_shard() {
+    fn successive_keys_go_to_successive_shards() {
         for shards in [1, 3, 6, 7, 256] {
-            let keys = Keys::new(shards, 1, 1);
+            let keys = RotatingKeyPool::new(shards, 1, 1);
             for number in 0..u64::from(2 * shards) {
-                let name = keys.name("r", number);
+                let name = keys.key_name("r", number);
                 assert!(name.starts_with(&format!("r{number}.")), "{name}");
-                let shard = u64::from(keys.shard(&name) - 1);
+                let shard = u64::from(keys.shard_of_key(&name) - 1);
                 assert_eq!(shard, number % u64::from(shards), "{name}");
             }
         }
         // As servers spread them: 16384 slots, this one in slot 12182.
-        assert_eq!([1, 3, 6].map(|shards| Keys::new(shards, 1, 1).shard("foo")), [1, 3, 5]);
+        assert_eq!([1, 3, 6].map(|shards| RotatingKeyPool::new(shards, 1, 1).shard_of_key("foo")), [1, 3, 5]);
     }
 }

@@ -24,16 +24,19 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
-use crate::history::{Answer, Kind, Mode, Value};
-use crate::workload::reply::{Expected, FOREIGN, Failure, Leader, Reply, SeenValue, number};
+use crate::history::{EventPayload, HistoryEventType, HistoryValue, ReadMode};
+use crate::workload::reply::{
+    LeaderHintFromReply, ObservedValue, OperationFailure, OperationSuccess, UNPARSABLE_VALUE, WritePrecondition,
+    parse_value,
+};
 
-const NOT_APPLIED: [&str; 6] = ["MOVED", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "NOTAPPLIED", "OOM"];
+const NOT_APPLIED_PREFIXES: [&str; 6] = ["MOVED", "TRYAGAIN", "CLUSTERDOWN", "LOADING", "NOTAPPLIED", "OOM"];
 /// How long a pop blocks, in seconds: well within the shortest timeout of a client.
 const BLOCK_SECONDS: &str = "0.05";
 
 /// A connection to one node, made when it is needed.
 #[derive(Debug)]
-pub(super) struct Connection {
+pub(super) struct WorkloadRedisConnection {
     address: SocketAddr,
     /// How long commands that are sent together may take.
     timeout: Duration,
@@ -42,25 +45,24 @@ pub(super) struct Connection {
     transactions: u64,
 }
 
-impl Connection {
+impl WorkloadRedisConnection {
     pub(super) fn new(address: SocketAddr, timeout: Duration) -> Self {
         Self { address, timeout, stream: None, transactions: 0 }
     }
 
-    pub(super) async fn get(&mut self, key: &str) -> Result<Reply, Failure> {
-        let [value] = self.ask([&["GET", key]]).await?;
-        let saw = seen_value(value)?;
-        let value = saw.as_ref().map_or(Value::Null, |saw| Value::One(saw.value));
-        Ok(Reply { saw, ..self.reply(value) })
+    pub(super) async fn get(&mut self, key: &str) -> Result<OperationSuccess, OperationFailure> {
+        let [value] = self.send_pipeline([&["GET", key]]).await?;
+        let observed = parse_observed_value(value)?;
+        let value = observed.as_ref().map_or(HistoryValue::Null, |observed| HistoryValue::One(observed.value));
+        Ok(OperationSuccess { observed, ..self.success_with(value) })
     }
 
     /// Reads keys, which may be of several shards.
-    pub(super) async fn get_all(&mut self, keys: &[String]) -> Result<Vec<Option<u64>>, Failure> {
-        let command: Vec<&str> =
-            std::iter::once("MGET").chain(keys.iter().map(String::as_str)).collect();
-        let [values] = self.ask([&command]).await?;
-        let OwnedFrame::Array(values) = values else { return Err(classify(values)) };
-        let saw = values.into_iter().map(|value| Ok(seen_value(value)?.map(|saw| saw.value)));
+    pub(super) async fn get_all(&mut self, keys: &[String]) -> Result<Vec<Option<u64>>, OperationFailure> {
+        let command: Vec<&str> = std::iter::once("MGET").chain(keys.iter().map(String::as_str)).collect();
+        let [values] = self.send_pipeline([&command]).await?;
+        let OwnedFrame::Array(values) = values else { return Err(classify_error_reply(values)) };
+        let saw = values.into_iter().map(|value| Ok(parse_observed_value(value)?.map(|saw| saw.value)));
         saw.collect()
     }
 
@@ -68,196 +70,197 @@ impl Connection {
         &mut self,
         key: &str,
         value: u64,
-        expected: Expected,
-    ) -> Result<Reply, Failure> {
+        expected: WritePrecondition,
+    ) -> Result<OperationSuccess, OperationFailure> {
         let text = value.to_string();
         let [done] = match expected {
-            Expected::Anything => self.ask([&["SET", key, &text]]).await?,
-            Expected::Absent => self.ask([&["SET", key, &text, "NX"]]).await?,
-            Expected::Seen(saw) => {
-                self.watch(key, saw.value).await?;
-                [self.exec(&["SET", key, &text]).await?]
+            WritePrecondition::None => self.send_pipeline([&["SET", key, &text]]).await?,
+            WritePrecondition::Absent => self.send_pipeline([&["SET", key, &text, "NX"]]).await?,
+            WritePrecondition::Unchanged(observed) => {
+                self.watch_and_verify(key, observed.value).await?;
+                [self.exec_in_transaction(&["SET", key, &text]).await?]
             }
         };
         if done == OwnedFrame::Null {
-            return Err(Failure::new(Kind::Fail, "there is such a key".to_owned()));
+            return Err(OperationFailure::new(HistoryEventType::Fail, "there is such a key".to_owned()));
         }
         expect_ok(done)?;
-        let saw = Some(SeenValue { value, etag: String::new(), revision: None });
-        Ok(Reply { saw, ..self.reply(Value::Null) })
+        let observed = Some(ObservedValue { value, etag: String::new(), revision: None });
+        Ok(OperationSuccess { observed, ..self.success_with(HistoryValue::Null) })
     }
 
-    pub(super) async fn delete(&mut self, key: &str) -> Result<Reply, Failure> {
-        let [count] = self.ask([&["DEL", key]]).await?;
-        let OwnedFrame::Integer(0 | 1) = count else { return Err(classify(count)) };
-        Ok(self.reply(Value::Null))
+    pub(super) async fn delete(&mut self, key: &str) -> Result<OperationSuccess, OperationFailure> {
+        let [count] = self.send_pipeline([&["DEL", key]]).await?;
+        let OwnedFrame::Integer(0 | 1) = count else { return Err(classify_error_reply(count)) };
+        Ok(self.success_with(HistoryValue::Null))
     }
 
     /// Adds one to a number: by itself and in a transaction, in turn.
-    pub(super) async fn increment(&mut self, key: &str) -> Result<Reply, Failure> {
+    pub(super) async fn increment(&mut self, key: &str) -> Result<OperationSuccess, OperationFailure> {
         self.transactions += 1;
         let sum = if self.transactions.is_multiple_of(2) {
-            self.exec(&["INCR", key]).await?
+            self.exec_in_transaction(&["INCR", key]).await?
         } else {
-            let [sum] = self.ask([&["INCR", key]]).await?;
+            let [sum] = self.send_pipeline([&["INCR", key]]).await?;
             sum
         };
-        let OwnedFrame::Integer(sum) = sum else { return Err(classify(sum)) };
-        Ok(self.reply(Value::One(u64::try_from(sum).unwrap_or(FOREIGN))))
+        let OwnedFrame::Integer(sum) = sum else { return Err(classify_error_reply(sum)) };
+        Ok(self.success_with(HistoryValue::One(u64::try_from(sum).unwrap_or(UNPARSABLE_VALUE))))
     }
 
     /// Appends an item to a list, and returns its length.
-    pub(super) async fn push(&mut self, key: &str, item: u64) -> Result<Reply, Failure> {
-        let [len] = self.ask([&["RPUSH", key, &item.to_string()]]).await?;
-        let OwnedFrame::Integer(len) = len else { return Err(classify(len)) };
-        Ok(self.reply(Value::One(u64::try_from(len).unwrap_or(FOREIGN))))
+    pub(super) async fn push(&mut self, key: &str, item: u64) -> Result<OperationSuccess, OperationFailure> {
+        let [len] = self.send_pipeline([&["RPUSH", key, &item.to_string()]]).await?;
+        let OwnedFrame::Integer(len) = len else { return Err(classify_error_reply(len)) };
+        Ok(self.success_with(HistoryValue::One(u64::try_from(len).unwrap_or(UNPARSABLE_VALUE))))
     }
 
-    pub(super) async fn range(&mut self, key: &str) -> Result<Reply, Failure> {
-        let [items] = self.ask([&["LRANGE", key, "0", "-1"]]).await?;
-        let OwnedFrame::Array(items) = items else { return Err(classify(items)) };
-        let items =
-            items.into_iter().map(|it| Ok(seen_value(it)?.map_or(FOREIGN, |saw| saw.value)));
-        Ok(self.reply(Value::Many(items.collect::<Result<_, Failure>>()?)))
+    pub(super) async fn read_list(&mut self, key: &str) -> Result<OperationSuccess, OperationFailure> {
+        let [items] = self.send_pipeline([&["LRANGE", key, "0", "-1"]]).await?;
+        let OwnedFrame::Array(items) = items else { return Err(classify_error_reply(items)) };
+        let items = items.into_iter().map(|it| Ok(parse_observed_value(it)?.map_or(UNPARSABLE_VALUE, |saw| saw.value)));
+        Ok(self.success_with(HistoryValue::Many(items.collect::<Result<_, OperationFailure>>()?)))
     }
 
-    pub(super) async fn pop(&mut self, key: &str) -> Result<Reply, Failure> {
-        let [item] = self.ask([&["LPOP", key]]).await?;
-        self.popped(item)
+    pub(super) async fn pop(&mut self, key: &str) -> Result<OperationSuccess, OperationFailure> {
+        let [item] = self.send_pipeline([&["LPOP", key]]).await?;
+        self.popped_item_result(item)
     }
 
     /// The same, waiting for one. A timeout says that nothing was taken, not that the list was empty.
-    pub(super) async fn blocking_pop(&mut self, key: &str) -> Result<Reply, Failure> {
-        match self.ask([&["BLPOP", key, BLOCK_SECONDS]]).await? {
-            [OwnedFrame::Array(mut pair)] if pair.len() == 2 => self.popped(pair.remove(1)),
+    pub(super) async fn blocking_pop(&mut self, key: &str) -> Result<OperationSuccess, OperationFailure> {
+        match self.send_pipeline([&["BLPOP", key, BLOCK_SECONDS]]).await? {
+            [OwnedFrame::Array(mut pair)] if pair.len() == 2 => self.popped_item_result(pair.remove(1)),
             [OwnedFrame::Null] => {
-                let leader = Some(Leader::At(self.address));
-                Err(Failure { leader, ..Failure::new(Kind::Fail, "no item came".to_owned()) })
+                let leader = Some(LeaderHintFromReply::At(self.address));
+                Err(OperationFailure {
+                    leader,
+                    ..OperationFailure::new(HistoryEventType::Fail, "no item came".to_owned())
+                })
             }
-            [other] => Err(classify(other)),
+            [other] => Err(classify_error_reply(other)),
         }
     }
 
-    fn popped(&self, item: OwnedFrame) -> Result<Reply, Failure> {
-        Ok(self.reply(seen_value(item)?.map_or(Value::Null, |saw| Value::One(saw.value))))
+    fn popped_item_result(&self, item: OwnedFrame) -> Result<OperationSuccess, OperationFailure> {
+        Ok(self
+            .success_with(parse_observed_value(item)?.map_or(HistoryValue::Null, |saw| HistoryValue::One(saw.value))))
     }
 
     /// Watches the key for the next transaction and verifies that it is unchanged. This never
     /// writes.
-    async fn watch(&mut self, key: &str, expected: u64) -> Result<(), Failure> {
-        let refused = |failure| Failure { kind: Kind::Fail, ..failure };
-        let asked = self.ask([&["UNWATCH"], &["WATCH", key], &["GET", key]]).await;
+    async fn watch_and_verify(&mut self, key: &str, expected: u64) -> Result<(), OperationFailure> {
+        let refused = |failure| OperationFailure { kind: HistoryEventType::Fail, ..failure };
+        let asked = self.send_pipeline([&["UNWATCH"], &["WATCH", key], &["GET", key]]).await;
         let [_, watched, value] = asked.map_err(refused)?;
         expect_ok(watched).map_err(refused)?;
-        match seen_value(value).map_err(refused)? {
+        match parse_observed_value(value).map_err(refused)? {
             Some(saw) if saw.value == expected => Ok(()),
-            _ => Err(Failure::new(Kind::Fail, "the key is not as it was seen".to_owned())),
+            _ => Err(OperationFailure::new(HistoryEventType::Fail, "the key is not as it was seen".to_owned())),
         }
     }
 
-    /// Executes one command in a transaction, and returns its answer.
-    async fn exec(&mut self, command: &[&str]) -> Result<OwnedFrame, Failure> {
-        match self.ask([&["MULTI"], command, &["EXEC"]]).await? {
-            [.., OwnedFrame::Array(mut answers)] if answers.len() == 1 => Ok(answers.remove(0)),
-            [.., OwnedFrame::Null] => {
-                Err(Failure::new(Kind::Fail, "the key has changed since it was watched".to_owned()))
-            }
-            [.., other] => Err(classify(other)),
+    async fn exec_in_transaction(&mut self, command: &[&str]) -> Result<OwnedFrame, OperationFailure> {
+        match self.send_pipeline([&["MULTI"], command, &["EXEC"]]).await? {
+            [.., OwnedFrame::Array(mut replies)] if replies.len() == 1 => Ok(replies.remove(0)),
+            [.., OwnedFrame::Null] => Err(OperationFailure::new(
+                HistoryEventType::Fail,
+                "the key has changed since it was watched".to_owned(),
+            )),
+            [.., other] => Err(classify_error_reply(other)),
         }
     }
 
-    /// Sends commands together, and returns the answer to each.
-    async fn ask<const COUNT: usize>(
+    async fn send_pipeline<const COUNT: usize>(
         &mut self,
         commands: [&[&str]; COUNT],
-    ) -> Result<[OwnedFrame; COUNT], Failure> {
+    ) -> Result<[OwnedFrame; COUNT], OperationFailure> {
         let deadline = Instant::now() + self.timeout;
-        let mut stream = match self.stream.take().filter(is_open) {
+        let mut stream = match self.stream.take().filter(is_still_open) {
             Some(stream) => stream,
             None => match timeout_at(deadline, TcpStream::connect(self.address)).await {
                 Ok(Ok(stream)) => stream,
                 Ok(Err(error)) => {
-                    return Err(Failure::new(Kind::Fail, format!("not sent: {}", error.kind())));
+                    return Err(OperationFailure::new(HistoryEventType::Fail, format!("not sent: {}", error.kind())));
                 }
-                Err(_) => return Err(Failure::new(Kind::Fail, "not sent: timeout".to_owned())),
+                Err(_) => return Err(OperationFailure::new(HistoryEventType::Fail, "not sent: timeout".to_owned())),
             },
         };
-        let request: String = commands.into_iter().map(encode).collect();
-        let why = match timeout_at(deadline, exchange(&mut stream, &request, COUNT)).await {
-            Ok(Ok(answers)) => {
+        let request: String = commands.into_iter().map(encode_command).collect();
+        let why = match timeout_at(deadline, send_and_read_replies(&mut stream, &request, COUNT)).await {
+            Ok(Ok(replies)) => {
                 self.stream = Some(stream);
-                return Ok(answers.try_into().expect("there are as many as commands"));
+                return Ok(replies.try_into().expect("there are as many as commands"));
             }
             Ok(Err(error)) => error.kind().to_string(),
             Err(_) => "timeout".to_owned(),
         };
-        Err(Failure::new(Kind::Info, format!("no answer: {why}")))
+        Err(OperationFailure::new(HistoryEventType::Info, format!("no answer: {why}")))
     }
 
-    fn reply(&self, value: Value) -> Reply {
+    fn success_with(&self, value: HistoryValue) -> OperationSuccess {
         // Every answer is linearizable, and says no more of where it comes from.
-        let answer = Answer { value, mode: Some(Mode::Linearizable), ..Answer::default() };
-        Reply { answer, leader: Some(Leader::At(self.address)), saw: None }
+        let payload = EventPayload { value, mode: Some(ReadMode::Linearizable), ..EventPayload::default() };
+        OperationSuccess { payload, leader: Some(LeaderHintFromReply::At(self.address)), observed: None }
     }
 }
 
 /// Parses a value; foreign data becomes one that nobody wrote.
-fn seen_value(reply: OwnedFrame) -> Result<Option<SeenValue>, Failure> {
+fn parse_observed_value(reply: OwnedFrame) -> Result<Option<ObservedValue>, OperationFailure> {
     if let OwnedFrame::BulkString(bytes) = &reply {
-        return Ok(Some(SeenValue { value: number(bytes), etag: String::new(), revision: None }));
+        return Ok(Some(ObservedValue { value: parse_value(bytes), etag: String::new(), revision: None }));
     }
-    if reply == OwnedFrame::Null { Ok(None) } else { Err(classify(reply)) }
+    if reply == OwnedFrame::Null { Ok(None) } else { Err(classify_error_reply(reply)) }
 }
 
-fn expect_ok(reply: OwnedFrame) -> Result<(), Failure> {
+fn expect_ok(reply: OwnedFrame) -> Result<(), OperationFailure> {
     let is_ok = matches!(&reply, OwnedFrame::SimpleString(text) if text == b"OK");
-    if is_ok { Ok(()) } else { Err(classify(reply)) }
+    if is_ok { Ok(()) } else { Err(classify_error_reply(reply)) }
 }
 
-fn classify(reply: OwnedFrame) -> Failure {
+fn classify_error_reply(reply: OwnedFrame) -> OperationFailure {
     let OwnedFrame::Error(text) = reply else {
-        return Failure::new(Kind::Info, format!("strange: {reply:?}"));
+        return OperationFailure::new(HistoryEventType::Info, format!("strange: {reply:?}"));
     };
-    let mut words = text.split(' ');
-    let name = words.next().unwrap_or_default();
-    if !NOT_APPLIED.contains(&name) {
-        return Failure::new(Kind::Info, text);
+    let mut args = text.split(' ');
+    let name = args.next().unwrap_or_default();
+    if !NOT_APPLIED_PREFIXES.contains(&name) {
+        return OperationFailure::new(HistoryEventType::Info, text);
     }
     // MOVED, the slot, and who leads it.
-    let leader = words.nth(1).filter(|_| name == "MOVED").and_then(|it| it.parse().ok());
+    let leader = args.nth(1).filter(|_| name == "MOVED").and_then(|it| it.parse().ok());
     let why = if name == "MOVED" { name.to_owned() } else { text.clone() };
-    Failure { leader: leader.map(Leader::At), ..Failure::new(Kind::Fail, why) }
+    OperationFailure {
+        leader: leader.map(LeaderHintFromReply::At),
+        ..OperationFailure::new(HistoryEventType::Fail, why)
+    }
 }
 
 /// Returns whether an idle connection is still open. A request on a closed one would be needlessly
 /// indeterminate.
-fn is_open(stream: &TcpStream) -> bool {
+fn is_still_open(stream: &TcpStream) -> bool {
     matches!(stream.try_read(&mut [0]), Err(error) if error.kind() == io::ErrorKind::WouldBlock)
 }
 
-fn encode(command: &[&str]) -> String {
-    let words = command.iter().map(|word| format!("${}\r\n{word}\r\n", word.len()));
-    format!("*{}\r\n{}", command.len(), words.collect::<String>())
+fn encode_command(command: &[&str]) -> String {
+    let args = command.iter().map(|arg| format!("${}\r\n{arg}\r\n", arg.len()));
+    format!("*{}\r\n{}", command.len(), args.collect::<String>())
 }
 
-async fn exchange(
-    stream: &mut TcpStream,
-    request: &str,
-    count: usize,
-) -> io::Result<Vec<OwnedFrame>> {
+async fn send_and_read_replies(stream: &mut TcpStream, request: &str, count: usize) -> io::Result<Vec<OwnedFrame>> {
     stream.set_nodelay(true)?;
     stream.write_all(request.as_bytes()).await?;
-    let (mut come, mut answers) = (Vec::new(), Vec::new());
-    while answers.len() < count {
+    let (mut come, mut replies) = (Vec::new(), Vec::new());
+    while replies.len() < count {
         let decoded = decode(&come).or(Err(io::ErrorKind::InvalidData))?;
-        if let Some((answer, bytes)) = decoded {
+        if let Some((reply, bytes)) = decoded {
             come.drain(..bytes);
-            answers.push(answer);
+            replies.push(reply);
         } else if stream.read_buf(&mut come).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
-    Ok(answers)
+    Ok(replies)
 }
 
 #[cfg(test)]
@@ -267,35 +270,39 @@ mod tests {
     use super::*;
 
     /// What a client makes of these answers, after which the connection is closed.
-    async fn increment(answer: &'static str) -> Result<Reply, Failure> {
+    async fn increment_with_reply(reply: &'static str) -> Result<OperationSuccess, OperationFailure> {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("it listens");
-        let mut connection = Connection::new(address, Duration::from_secs(5));
+        let mut connection = WorkloadRedisConnection::new(address, Duration::from_secs(5));
         let serve = async {
             let (mut stream, _) = listener.accept().await.expect("somebody comes");
             stream.read_exact(&mut [0; 21]).await.expect("INCR k");
-            stream.write_all(answer.as_bytes()).await.expect("it listens");
+            stream.write_all(reply.as_bytes()).await.expect("it listens");
         };
         tokio::join!(connection.increment("k"), serve).0
     }
 
     #[tokio::test]
     async fn errors_are_classified_as_fail_or_info() {
-        let done = increment(":7\r\n").await.expect("it was done");
-        assert_eq!(done.answer.value, Value::One(7));
-        let moved = increment("-MOVED 7 127.0.0.1:7602\r\n").await.expect_err("elsewhere");
-        let there = Leader::At(([127, 0, 0, 1], 7602).into());
-        assert_eq!((moved.kind, moved.leader), (Kind::Fail, Some(there)));
+        let done = increment_with_reply(":7\r\n").await.expect("it was done");
+        assert_eq!(done.payload.value, HistoryValue::One(7));
+        let moved = increment_with_reply("-MOVED 7 127.0.0.1:7602\r\n").await.expect_err("elsewhere");
+        let there = LeaderHintFromReply::At(([127, 0, 0, 1], 7602).into());
+        assert_eq!((moved.kind, moved.leader), (HistoryEventType::Fail, Some(there)));
         for refused in ["TRYAGAIN x", "CLUSTERDOWN x", "LOADING x", "NOTAPPLIED x", "OOM x"] {
-            let answer = format!("-{refused}\r\n").leak();
-            let failure = increment(answer).await.expect_err(refused);
-            assert_eq!((failure.kind, &*failure.why), (Kind::Fail, refused));
+            let reply = format!("-{refused}\r\n").leak();
+            let failure = increment_with_reply(reply).await.expect_err(refused);
+            assert_eq!((failure.kind, &*failure.why), (HistoryEventType::Fail, refused));
         }
         for unknown in ["-UNKNOWN time is up\r\n", "-ERR x\r\n", "+OK\r\n", "!\r\n", ":7", ""] {
-            assert_eq!(increment(unknown).await.expect_err(unknown).kind, Kind::Info, "{unknown}");
+            assert_eq!(
+                increment_with_reply(unknown).await.expect_err(unknown).kind,
+                HistoryEventType::Info,
+                "{unknown}"
+            );
         }
         let nobody = ([127, 0, 0, 1], 1).into();
-        let mut connection = Connection::new(nobody, Duration::from_secs(5));
-        assert_eq!(connection.increment("k").await.expect_err("nobody").kind, Kind::Fail);
+        let mut connection = WorkloadRedisConnection::new(nobody, Duration::from_secs(5));
+        assert_eq!(connection.increment("k").await.expect_err("nobody").kind, HistoryEventType::Fail);
     }
 }

@@ -8,73 +8,75 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::history::{Answer, Begun, Call, End, Function, Kind, Mode, Value};
-use crate::workload::connection::Connection;
-use crate::workload::reply::{Expected, Failure, Leader, Reply, SeenValue};
-use crate::workload::{Machine, Protocol, Shared, redis};
+use crate::history::{
+    Completion, EventPayload, HistoryEventType, HistoryValue, Invocation, OperationFunction, PendingInvocation,
+    ReadMode,
+};
+use crate::workload::connection::WorkloadConnection;
+use crate::workload::reply::{
+    LeaderHintFromReply, ObservedValue, OperationFailure, OperationSuccess, WritePrecondition,
+};
+use crate::workload::{TestMachine, WorkloadContext, WorkloadProtocol, redis};
 
 /// Timeouts of requests. Clients take them in turn.
 const TIMEOUTS_MS: [u64; 4] = [200, 300, 400, 500];
-/// How long a client waits before it asks again where it was turned away.
-const REFUSED_PAUSE: Duration = Duration::from_millis(10);
+const REFUSAL_BACKOFF: Duration = Duration::from_millis(10);
 /// One in this many requests for a non-member is really sent: it must serve nothing.
-const NON_MEMBER_ONE_OF: u32 = 50;
+const NON_MEMBER_ONE_IN: u32 = 50;
 /// Keys whose leader a client remembers.
-const LEADERS_MAX: usize = 1000;
+const CACHED_LEADERS_MAX: usize = 1000;
 
 #[derive(Debug)]
-pub(super) struct Session {
-    pub(super) shared: Arc<Shared>,
+pub(super) struct WorkloadClient {
+    pub(super) shared: Arc<WorkloadContext>,
     pub(super) random: StdRng,
     process: u64,
     /// One to each machine.
-    connections: Vec<Connection>,
-    route: Route,
+    connections: Vec<WorkloadConnection>,
+    route: NodeSelection,
 }
 
-/// Which node a client asks.
 #[derive(Clone, Debug)]
-enum Route {
+enum NodeSelection {
     /// Any, which passes the request on.
     Any,
-    /// Always this one.
-    One(usize),
+    Fixed(usize),
     /// The leader, by the client's own table of keys and leaders; other nodes reject the request.
     /// Every other read goes to any node, which over HTTP serves it from its own replica.
     Leader(BTreeMap<String, u32>),
 }
 
-impl Session {
+impl WorkloadClient {
     /// Returns the client with this number. The three routes are assigned round-robin.
-    pub(super) fn new(shared: &Arc<Shared>, number: usize) -> Self {
+    pub(super) fn new(shared: &Arc<WorkloadContext>, number: usize) -> Self {
         let route = match number % 3 {
-            0 => Route::Any,
-            1 => Route::One(number / 3 % shared.machines.len()),
+            0 => NodeSelection::Any,
+            1 => NodeSelection::Fixed(number / 3 % shared.machines.len()),
             // Where one node is known there is no choice.
-            _ if shared.machines.len() < 2 => Route::Any,
-            _ => Route::Leader(BTreeMap::new()),
+            _ if shared.machines.len() < 2 => NodeSelection::Any,
+            _ => NodeSelection::Leader(BTreeMap::new()),
         };
         let timeout = Duration::from_millis(TIMEOUTS_MS[number % TIMEOUTS_MS.len()]);
-        Self::with(shared, number, route, timeout)
+        Self::with_route(shared, number, route, timeout)
     }
 
     /// Returns a client for one node, with a long timeout.
-    pub(super) fn patient(shared: &Arc<Shared>, number: usize, machine: usize) -> Self {
-        Self::with(shared, number, Route::One(machine), super::FINAL_TIMEOUT)
+    pub(super) fn for_final_reads(shared: &Arc<WorkloadContext>, number: usize, machine: usize) -> Self {
+        Self::with_route(shared, number, NodeSelection::Fixed(machine), super::FINAL_READ_TIMEOUT)
     }
 
-    fn with(shared: &Arc<Shared>, number: usize, route: Route, timeout: Duration) -> Self {
-        let routes_itself = matches!(route, Route::Leader(_));
-        let connect = |machine: &Machine| match (shared.protocol, machine.redis) {
-            (Protocol::Redis, Some(ports)) => {
+    fn with_route(shared: &Arc<WorkloadContext>, number: usize, route: NodeSelection, timeout: Duration) -> Self {
+        let routes_itself = matches!(route, NodeSelection::Leader(_));
+        let connect = |machine: &TestMachine| match (shared.protocol, machine.redis) {
+            (WorkloadProtocol::Redis, Some(ports)) => {
                 let address = if routes_itself { ports.cluster } else { ports.any };
-                Connection::Redis(redis::Connection::new(address, timeout))
+                WorkloadConnection::Redis(redis::WorkloadRedisConnection::new(address, timeout))
             }
-            (Protocol::Http | Protocol::Redis, _) => {
+            (WorkloadProtocol::Http | WorkloadProtocol::Redis, _) => {
                 let endpoint = std::slice::from_ref(&machine.endpoint);
-                let client = super::client(endpoint, Some(timeout), shared.token.as_ref())
+                let client = super::build_client(endpoint, Some(timeout), shared.token.as_ref())
                     .expect("endpoints were checked when the run began");
-                Connection::Http(if routes_itself { client.direct() } else { client })
+                WorkloadConnection::Http(if routes_itself { client.direct() } else { client })
             }
         };
         Self {
@@ -87,17 +89,17 @@ impl Session {
     }
 
     /// Returns whether it may list keys, which needs forwarding because a page spans all shards.
-    pub(super) fn lists(&self) -> bool {
-        !matches!(self.route, Route::Leader(_)) && self.shared.protocol == Protocol::Http
+    pub(super) fn may_list_keys(&self) -> bool {
+        !matches!(self.route, NodeSelection::Leader(_)) && self.shared.protocol == WorkloadProtocol::Http
     }
 
     pub(super) fn choose_key(&mut self) -> String {
         let number = self.shared.keys.choose(self.random.random());
-        self.shared.key(number)
+        self.shared.key_name(number)
     }
 
     /// Picks an action by weight, in percent.
-    pub(super) fn draw<T: Copy>(&mut self, mix: &[(T, u32)]) -> T {
+    pub(super) fn pick_action<T: Copy>(&mut self, mix: &[(T, u32)]) -> T {
         let mut percent = self.random.random_range(0..100);
         for &(act, share) in mix {
             if percent < share {
@@ -109,120 +111,117 @@ impl Session {
     }
 
     /// Reads a key. Over Redis each read is linearizable.
-    pub(super) async fn read(&mut self, key: &str, mode: Mode) -> Result<Option<SeenValue>, Kind> {
-        let is_http = self.shared.protocol == Protocol::Http;
-        let mode = if is_http { mode } else { Mode::Linearizable };
-        let asked = Answer { mode: Some(mode), ..Answer::default() };
-        let (machine, begun) = self.begin(self.call(Function::Read, key, asked));
+    pub(super) async fn read(&mut self, key: &str, mode: ReadMode) -> Result<Option<ObservedValue>, HistoryEventType> {
+        let is_http = self.shared.protocol == WorkloadProtocol::Http;
+        let mode = if is_http { mode } else { ReadMode::Linearizable };
+        let asked = EventPayload { mode: Some(mode), ..EventPayload::default() };
+        let (machine, begun) = self.begin_operation(self.invocation(OperationFunction::Read, key, asked));
         let read = self.connections[machine].get(key, mode).await;
-        self.end(begun, key, read, false).await
+        self.complete_operation(begun, key, read, false).await
     }
 
     /// Stores a value, with an optional ttl.
-    pub(super) async fn write(&mut self, key: &str, value: u64, ttl_ms: Option<u64>) -> Kind {
-        let asked = Answer { value: Value::One(value), ttl_ms, ..Answer::default() };
-        let call = self.call(Function::Write, key, asked);
-        self.put(call, key, value, Expected::Anything).await.err().unwrap_or(Kind::Ok)
+    pub(super) async fn write(&mut self, key: &str, value: u64, ttl_ms: Option<u64>) -> HistoryEventType {
+        let asked = EventPayload { value: HistoryValue::One(value), ttl_ms, ..EventPayload::default() };
+        let call = self.invocation(OperationFunction::Write, key, asked);
+        self.put_and_record(call, key, value, WritePrecondition::None).await.err().unwrap_or(HistoryEventType::Ok)
     }
 
     /// Stores a value if the key is as it was seen. Returns what is there then.
     pub(super) async fn cas(
         &mut self,
         key: &str,
-        saw: Option<SeenValue>,
+        saw: Option<ObservedValue>,
         value: u64,
-    ) -> Result<Option<SeenValue>, Kind> {
-        let pair = Value::Pair(saw.as_ref().map(|saw| saw.value), value);
+    ) -> Result<Option<ObservedValue>, HistoryEventType> {
+        let pair = HistoryValue::Pair(saw.as_ref().map(|saw| saw.value), value);
         let revision = saw.as_ref().and_then(|saw| saw.revision);
-        let asked = Answer { value: pair, revision, ..Answer::default() };
-        let call = self.call(Function::Cas, key, asked);
-        self.put(call, key, value, saw.map_or(Expected::Absent, Expected::Seen)).await
+        let asked = EventPayload { value: pair, revision, ..EventPayload::default() };
+        let call = self.invocation(OperationFunction::Cas, key, asked);
+        self.put_and_record(call, key, value, saw.map_or(WritePrecondition::Absent, WritePrecondition::Unchanged)).await
     }
 
-    /// Adds an element to the set.
-    pub(super) async fn add(&mut self, key: &str, element: u64) -> Kind {
-        let asked = Answer { value: Value::One(element), ..Answer::default() };
-        let call = self.call(Function::Add, key, asked);
-        self.put(call, key, element, Expected::Anything).await.err().unwrap_or(Kind::Ok)
+    pub(super) async fn add_set_element(&mut self, key: &str, element: u64) -> HistoryEventType {
+        let asked = EventPayload { value: HistoryValue::One(element), ..EventPayload::default() };
+        let call = self.invocation(OperationFunction::Add, key, asked);
+        self.put_and_record(call, key, element, WritePrecondition::None).await.err().unwrap_or(HistoryEventType::Ok)
     }
 
-    async fn put(
+    async fn put_and_record(
         &mut self,
-        call: Call,
+        call: Invocation,
         key: &str,
         value: u64,
-        expected: Expected,
-    ) -> Result<Option<SeenValue>, Kind> {
-        let (noted, ttl_ms) = (call.asked.value.clone(), call.asked.ttl_ms);
-        let (machine, begun) = self.begin(call);
+        expected: WritePrecondition,
+    ) -> Result<Option<ObservedValue>, HistoryEventType> {
+        let (noted, ttl_ms) = (call.request.value.clone(), call.request.ttl_ms);
+        let (machine, begun) = self.begin_operation(call);
         let sized = (value, self.shared.value_bytes);
         let mut stored = self.connections[machine].put(key, sized, ttl_ms, expected).await;
         if let Ok(reply) = &mut stored {
-            reply.answer.value = noted;
+            reply.payload.value = noted;
         }
-        self.end(begun, key, stored, true).await
+        self.complete_operation(begun, key, stored, true).await
     }
 
     pub(super) async fn delete(&mut self, key: &str) {
-        let (machine, begun) = self.begin(self.call(Function::Delete, key, Answer::default()));
+        let (machine, begun) =
+            self.begin_operation(self.invocation(OperationFunction::Delete, key, EventPayload::default()));
         let deleted = self.connections[machine].delete(key).await;
-        drop(self.end(begun, key, deleted, true).await);
+        drop(self.complete_operation(begun, key, deleted, true).await);
     }
 
     pub(super) async fn increment(&mut self, key: &str) {
-        let (machine, begun) = self.begin(self.call(Function::Increment, key, Answer::default()));
+        let (machine, begun) =
+            self.begin_operation(self.invocation(OperationFunction::Increment, key, EventPayload::default()));
         let counted = self.connections[machine].increment(key).await;
-        drop(self.end(begun, key, counted, true).await);
+        drop(self.complete_operation(begun, key, counted, true).await);
     }
 
-    pub(super) async fn count(&mut self, key: &str) -> Result<Option<SeenValue>, Kind> {
-        let mode = Mode::Linearizable;
-        let asked = Answer { mode: Some(mode), ..Answer::default() };
-        let (machine, begun) = self.begin(self.call(Function::Count, key, asked));
+    pub(super) async fn read_counter(&mut self, key: &str) -> Result<Option<ObservedValue>, HistoryEventType> {
+        let mode = ReadMode::Linearizable;
+        let asked = EventPayload { mode: Some(mode), ..EventPayload::default() };
+        let (machine, begun) = self.begin_operation(self.invocation(OperationFunction::Count, key, asked));
         let read = self.connections[machine].get(key, mode).await;
-        self.end(begun, key, read, false).await
+        self.complete_operation(begun, key, read, false).await
     }
 
     /// `key`: empty for what is done to none.
-    pub(super) fn call(&self, function: Function, key: &str, asked: Answer) -> Call {
+    pub(super) fn invocation(&self, function: OperationFunction, key: &str, request: EventPayload) -> Invocation {
         let key = Some(key.to_owned()).filter(|key| !key.is_empty());
-        Call { process: self.process, function, key, asked }
+        Invocation { process: self.process, function, key, request }
     }
 
-    pub(super) fn connection(&mut self, machine: usize) -> &mut Connection {
+    pub(super) fn connection(&mut self, machine: usize) -> &mut WorkloadConnection {
         &mut self.connections[machine]
     }
 
-    /// Chooses whom to ask, and notes that it begins.
-    pub(super) fn begin(&mut self, mut call: Call) -> (usize, Begun) {
+    /// Chooses a machine, and records the invocation.
+    pub(super) fn begin_operation(&mut self, mut call: Invocation) -> (usize, PendingInvocation) {
         let machine = match &self.route {
-            Route::One(machine) => Some(*machine),
-            Route::Any => None,
-            Route::Leader(leaders) => {
-                let reads_anywhere =
-                    call.function == Function::Read && self.random.random_bool(0.5);
+            NodeSelection::Fixed(machine) => Some(*machine),
+            NodeSelection::Any => None,
+            NodeSelection::Leader(leaders) => {
+                let reads_anywhere = call.function == OperationFunction::Read && self.random.random_bool(0.5);
                 let leader = call.key.as_ref().filter(|_| !reads_anywhere);
                 let leader = leader.and_then(|key| leaders.get(key));
-                let leads = |machine: &Machine| machine.node().as_ref() == leader;
+                let leads = |machine: &TestMachine| machine.node_id().as_ref() == leader;
                 leader.and_then(|_| self.shared.machines.iter().position(leads))
             }
         };
-        let machine =
-            machine.unwrap_or_else(|| self.random.random_range(0..self.connections.len()));
-        let machine = self.mostly_member(machine);
-        call.asked.node = self.shared.machines[machine].node();
+        let machine = machine.unwrap_or_else(|| self.random.random_range(0..self.connections.len()));
+        let machine = self.prefer_member(machine);
+        call.request.node = self.shared.machines[machine].node_id();
         (machine, self.shared.recorder.invoke(call))
     }
 
     /// Returns this machine if its node is a member, otherwise usually a member: unanswerable
     /// requests test little.
-    fn mostly_member(&mut self, machine: usize) -> usize {
-        if self.shared.machines[machine].node().is_some()
-            || self.random.random_range(0..NON_MEMBER_ONE_OF) == 0
-        {
+    fn prefer_member(&mut self, machine: usize) -> usize {
+        if self.shared.machines[machine].node_id().is_some() || self.random.random_range(0..NON_MEMBER_ONE_IN) == 0 {
             return machine;
         }
-        let members = self.shared.members();
+        let members = self.shared.member_indexes();
         if members.is_empty() {
             return machine;
         }
@@ -230,62 +229,62 @@ impl Session {
     }
 
     /// Records how it ended, and learns who leads the key. Returns what was seen.
-    pub(super) async fn end(
+    pub(super) async fn complete_operation(
         &mut self,
-        begun: Begun,
+        begun: PendingInvocation,
         key: &str,
-        said: Result<Reply, Failure>,
+        said: Result<OperationSuccess, OperationFailure>,
         mutates: bool,
-    ) -> Result<Option<SeenValue>, Kind> {
-        self.learn(key, said.as_ref().map_or_else(|failure| failure.leader, |reply| reply.leader));
+    ) -> Result<Option<ObservedValue>, HistoryEventType> {
+        self.update_leader(key, said.as_ref().map_or_else(|failure| failure.leader, |reply| reply.leader));
         let (recorder, counts) = (&self.shared.recorder, &self.shared.counts);
-        let Failure { kind, why, current, .. } = match said {
-            Ok(Reply { mut answer, saw, .. }) => {
-                if self.shared.protocol == Protocol::Redis && !key.is_empty() {
-                    answer.shard = Some(self.shared.keys.shard(key));
+        let OperationFailure { kind, why, current, .. } = match said {
+            Ok(OperationSuccess { mut payload, observed, .. }) => {
+                if self.shared.protocol == WorkloadProtocol::Redis && !key.is_empty() {
+                    payload.shard = Some(self.shared.keys.shard_of_key(key));
                 }
-                recorder.complete(begun, End::Ok(answer));
+                recorder.complete(begun, Completion::Ok(payload));
                 counts.ok.fetch_add(1, Ordering::Relaxed);
-                return Ok(saw);
+                return Ok(observed);
             }
             Err(failure) => failure,
         };
-        if mutates && kind == Kind::Info {
-            recorder.complete(begun, End::Info(why));
+        if mutates && kind == HistoryEventType::Info {
+            recorder.complete(begun, Completion::Info(why));
             counts.info.fetch_add(1, Ordering::Relaxed);
             self.process = self.shared.next_process();
-            return Err(Kind::Info);
+            return Err(HistoryEventType::Info);
         }
         // Reads have no effect, so an unanswered one is a `fail`.
         if let Some(current) = current {
-            self.refused(begun, why, current);
-            return Err(Kind::Fail);
+            self.record_failed_condition(begun, why, current);
+            return Err(HistoryEventType::Fail);
         }
-        recorder.complete(begun, End::Fail(why));
+        recorder.complete(begun, Completion::Fail(why));
         counts.fail.fetch_add(1, Ordering::Relaxed);
         // Back off: an immediate retry would be rejected too.
-        tokio::time::sleep(REFUSED_PAUSE).await;
-        Err(Kind::Fail)
+        tokio::time::sleep(REFUSAL_BACKOFF).await;
+        Err(HistoryEventType::Fail)
     }
 
     /// Records that a condition did not hold, and what there is instead.
-    pub(super) fn refused(&self, begun: Begun, why: String, current: Answer) {
-        self.shared.recorder.complete(begun, End::Refused(why, current));
+    pub(super) fn record_failed_condition(&self, begun: PendingInvocation, why: String, current: EventPayload) {
+        self.shared.recorder.complete(begun, Completion::Refused(why, current));
         self.shared.counts.fail.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Updates a key's leader from a response or a redirect, and forgets it after a timeout.
-    fn learn(&mut self, key: &str, leader: Option<Leader>) {
-        let Route::Leader(leaders) = &mut self.route else { return };
-        if LEADERS_MAX <= leaders.len() {
+    fn update_leader(&mut self, key: &str, leader: Option<LeaderHintFromReply>) {
+        let NodeSelection::Leader(leaders) = &mut self.route else { return };
+        if CACHED_LEADERS_MAX <= leaders.len() {
             leaders.clear();
         }
         let leader = match leader {
-            Some(Leader::Node(node)) => Some(node),
-            Some(Leader::At(address)) => {
+            Some(LeaderHintFromReply::Node(node)) => Some(node),
+            Some(LeaderHintFromReply::At(address)) => {
                 let mut machines = self.shared.machines.iter();
-                let is_it = |it: &&Machine| it.redis.is_some_and(|it| it.cluster == address);
-                machines.find(is_it).and_then(Machine::node)
+                let is_it = |it: &&TestMachine| it.redis.is_some_and(|it| it.cluster == address);
+                machines.find(is_it).and_then(TestMachine::node_id)
             }
             None => None,
         };

@@ -13,46 +13,47 @@ use steadfast_cli::api::list::{ListItem, PAGE_MAX};
 use steadfast_cli::client::list::Listing;
 use tokio::task::JoinSet;
 
-use crate::history::{Answer, Call, End, Function, Kind, Mode, Page, Value};
-use crate::workload::reply::{FOREIGN, Reply, number};
-use crate::workload::session::Session;
-use crate::workload::{FINAL_ATTEMPTS, FINAL_READERS, Shared};
+use crate::history::{
+    Completion, EventPayload, HistoryEventType, HistoryValue, Invocation, ListPageInfo, OperationFunction, ReadMode,
+};
+use crate::workload::reply::{OperationSuccess, UNPARSABLE_VALUE, parse_value};
+use crate::workload::session::WorkloadClient;
+use crate::workload::{FINAL_READ_ATTEMPTS, FINAL_READERS, WorkloadContext};
 
 /// One in this many operations of a listing client is a listing.
-const LIST_ONE_OF: u32 = 300;
+const LIST_ONE_IN: u32 = 300;
 /// The same after an indeterminate add, when a read is likeliest to be stale.
-const LIST_ONE_OF_UNKNOWN: u32 = 3;
+const LIST_ONE_IN_AFTER_UNKNOWN: u32 = 3;
 /// Keys of a page while things break: less than there may be, so that a list has many.
 const PAGE_KEYS: u32 = 200;
-/// Keys that are read together in the end, where keys are.
-const ELEMENTS_AT_ONCE: usize = 50;
+const FINAL_READ_BATCH_KEYS: usize = 50;
 /// Maximum pages of one list: more than any run has elements for.
 const PAGES_MAX: usize = 100_000;
 
-pub(super) async fn run(mut session: Session) {
-    let mut one_of = LIST_ONE_OF;
-    while !session.shared.stopped() {
-        if session.lists() && session.random.random_range(0..one_of) == 0 {
+pub(super) async fn run_set_client(mut session: WorkloadClient) {
+    let mut one_of = LIST_ONE_IN;
+    while !session.shared.is_stopped() {
+        if session.may_list_keys() && session.random.random_range(0..one_of) == 0 {
             // A page that was refused is in the history, and the list ends there.
-            list(&mut session, PAGE_KEYS, 1).await;
-            one_of = LIST_ONE_OF;
+            list_all_pages(&mut session, PAGE_KEYS, 1).await;
+            one_of = LIST_ONE_IN;
             continue;
         }
         let element = session.shared.next_value();
-        let key = session.shared.key(element);
+        let key = session.shared.key_name(element);
         // How it ended is in the history; the next element is another.
-        let is_unknown = session.add(&key, element).await == Kind::Info;
-        one_of = if is_unknown { LIST_ONE_OF_UNKNOWN } else { LIST_ONE_OF };
+        let is_unknown = session.add_set_element(&key, element).await == HistoryEventType::Info;
+        one_of = if is_unknown { LIST_ONE_IN_AFTER_UNKNOWN } else { LIST_ONE_IN };
     }
 }
 
 /// Lists the whole set, with this many attempts per page. Returns whether it reached the end.
-async fn list(session: &mut Session, limit: u32, attempts: usize) -> bool {
-    let (mut after, mut cursor) = (Value::Null, None);
+async fn list_all_pages(session: &mut WorkloadClient, limit: u32, attempts: usize) -> bool {
+    let (mut after, mut cursor) = (HistoryValue::Null, None);
     for _ in 0..PAGES_MAX {
         let mut attempt = 1;
         let (last, next) = loop {
-            match session.list(limit, after.clone(), cursor.as_deref()).await {
+            match session.list_page(limit, after.clone(), cursor.as_deref()).await {
                 Ok(page) => break page,
                 Err(_) if attempt < attempts => attempt += 1,
                 Err(_) => return false,
@@ -61,37 +62,36 @@ async fn list(session: &mut Session, limit: u32, attempts: usize) -> bool {
         if next.is_none() {
             return true;
         }
-        after = last.map_or(after, Value::One);
+        after = last.map_or(after, HistoryValue::One);
         cursor = next;
     }
     false
 }
 
 /// Reads the whole set through every node.
-pub(super) async fn read_all(shared: &Arc<Shared>) {
-    for machine in shared.members() {
-        let mut session = Session::patient(shared, machine, machine);
-        if !session.lists() || !list(&mut session, PAGE_MAX, FINAL_ATTEMPTS).await {
-            read_by_key(shared, machine).await;
+pub(super) async fn read_whole_set(shared: &Arc<WorkloadContext>) {
+    for machine in shared.member_indexes() {
+        let mut session = WorkloadClient::for_final_reads(shared, machine, machine);
+        if !session.may_list_keys() || !list_all_pages(&mut session, PAGE_MAX, FINAL_READ_ATTEMPTS).await {
+            read_set_by_key(shared, machine).await;
         }
     }
 }
 
-/// Reads the whole set key by key through a node.
-async fn read_by_key(shared: &Arc<Shared>, machine: usize) {
+async fn read_set_by_key(shared: &Arc<WorkloadContext>, machine: usize) {
     let elements = shared.values.load(Ordering::Relaxed);
-    let (node, mode) = (shared.machines[machine].node(), Some(Mode::Linearizable));
-    let (process, function) = (shared.next_process(), Function::ReadAll);
-    let asked = Answer { mode, node, ..Answer::default() };
-    let begun = shared.recorder.invoke(Call { process, function, key: None, asked });
+    let (node, mode) = (shared.machines[machine].node_id(), Some(ReadMode::Linearizable));
+    let (process, function) = (shared.next_process(), OperationFunction::ReadAll);
+    let request = EventPayload { mode, node, ..EventPayload::default() };
+    let begun = shared.recorder.invoke(Invocation { process, function, key: None, request });
     let mut readers = JoinSet::new();
     for reader in 0..FINAL_READERS as u64 {
-        let mut session = Session::patient(shared, machine, machine);
+        let mut session = WorkloadClient::for_final_reads(shared, machine, machine);
         let mine: Vec<_> = (reader..elements).step_by(FINAL_READERS).collect();
         readers.spawn(async move {
             let mut found = Vec::new();
-            for elements in mine.chunks(ELEMENTS_AT_ONCE) {
-                found.extend(session.elements(machine, elements).await?);
+            for elements in mine.chunks(FINAL_READ_BATCH_KEYS) {
+                found.extend(session.read_present_elements(machine, elements).await?);
             }
             Ok(found)
         });
@@ -100,58 +100,58 @@ async fn read_by_key(shared: &Arc<Shared>, machine: usize) {
     let end = match read {
         Ok(parts) => {
             let elements: BTreeSet<_> = parts.into_iter().flatten().collect();
-            let value = Value::Many(elements.into_iter().collect());
-            End::Ok(Answer { value, mode, node, ..Answer::default() })
+            let value = HistoryValue::Many(elements.into_iter().collect());
+            Completion::Ok(EventPayload { value, mode, node, ..EventPayload::default() })
         }
-        Err(why) => End::Fail(why),
+        Err(why) => Completion::Fail(why),
     };
     shared.recorder.complete(begun, end);
 }
 
-impl Session {
+impl WorkloadClient {
     /// Reads a page of the set: of this many elements, after this one, which the cursor says too.
     /// Returns its last element, and the cursor of the next.
-    async fn list(
+    async fn list_page(
         &mut self,
         limit: u32,
-        after: Value,
+        after: HistoryValue,
         cursor: Option<&str>,
-    ) -> Result<(Option<u64>, Option<String>), Kind> {
+    ) -> Result<(Option<u64>, Option<String>), HistoryEventType> {
         let prefix = self.shared.prefix.clone().into_bytes();
         let listing = Listing { prefix, values: true, limit: Some(limit) };
-        let mode = Some(Mode::Linearizable);
-        let asked = Answer { value: after, mode, ..Answer::default() };
-        let (machine, begun) = self.begin(self.call(Function::List, "", asked));
-        let read = self.connection(machine).http().list(&listing, cursor).await;
+        let mode = Some(ReadMode::Linearizable);
+        let asked = EventPayload { value: after, mode, ..EventPayload::default() };
+        let (machine, begun) = self.begin_operation(self.invocation(OperationFunction::List, "", asked));
+        let read = self.connection(machine).http_client().list(&listing, cursor).await;
         let elements: Vec<_> = read.iter().flat_map(|page| &page.items).collect();
-        let elements: Vec<_> = elements.into_iter().map(|item| self.element(item)).collect();
+        let elements: Vec<_> = elements.into_iter().map(|item| self.element_of_item(item)).collect();
         let next = read.as_ref().ok().and_then(|page| page.cursor.clone());
         let last = elements.last().copied();
         let reply = read.map_err(Into::into).map(|page| {
             let shards = page.shards.iter().map(|it| (it.shard, it.applied.0)).collect();
-            let page = Some(Page { more: page.cursor.is_some(), shards });
-            let answer = Answer { value: Value::Many(elements), mode, page, ..Answer::default() };
-            Reply { answer, ..Reply::default() }
+            let page = Some(ListPageInfo { more: page.cursor.is_some(), shards });
+            let payload = EventPayload { value: HistoryValue::Many(elements), mode, page, ..EventPayload::default() };
+            OperationSuccess { payload, ..OperationSuccess::default() }
         });
-        self.end(begun, "", reply, false).await.map(|_| (last, next))
+        self.complete_operation(begun, "", reply, false).await.map(|_| (last, next))
     }
 
     /// Returns the element that a key in a list stands for: what it holds, if that is what it must.
-    fn element(&self, item: &ListItem) -> u64 {
-        let element = number(item.value.as_deref().unwrap_or_default().as_bytes());
-        let is_its = item.key.as_ref() == Some(&self.shared.key(element));
-        if is_its { element } else { FOREIGN }
+    fn element_of_item(&self, item: &ListItem) -> u64 {
+        let element = parse_value(item.value.as_deref().unwrap_or_default().as_bytes());
+        let is_its = item.key.as_ref() == Some(&self.shared.key_name(element));
+        if is_its { element } else { UNPARSABLE_VALUE }
     }
 
     /// Returns which of the elements are there, according to one node. An element is what its key
     /// says; another value is an element that nobody added.
-    async fn elements(&mut self, machine: usize, elements: &[u64]) -> Result<Vec<u64>, String> {
-        let keys: Vec<_> = elements.iter().map(|element| self.shared.key(*element)).collect();
+    async fn read_present_elements(&mut self, machine: usize, elements: &[u64]) -> Result<Vec<u64>, String> {
+        let keys: Vec<_> = elements.iter().map(|element| self.shared.key_name(*element)).collect();
         let mut attempt = 1;
         loop {
             match self.connection(machine).get_all(&keys).await {
                 Ok(values) => return Ok(values.into_iter().flatten().collect()),
-                Err(failure) if attempt == FINAL_ATTEMPTS => {
+                Err(failure) if attempt == FINAL_READ_ATTEMPTS => {
                     return Err(format!("{} cannot be read: {}", keys[0], failure.why));
                 }
                 Err(_) => attempt += 1,
@@ -166,11 +166,11 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::history::{History, Recorder, read};
-    use crate::workload::{Keys, Machine};
+    use crate::history::{HistoryRecorder, OperationHistory, read_history_file};
+    use crate::workload::{RotatingKeyPool, TestMachine};
 
     /// Answers each request by its first line, with a status and a body.
-    async fn serve(listener: TcpListener, answer: fn(&str) -> (u16, &'static str)) {
+    async fn serve_mock_http(listener: TcpListener, response: fn(&str) -> (u16, &'static str)) {
         loop {
             let (mut stream, _) = listener.accept().await.expect("somebody comes");
             let mut head = Vec::new();
@@ -178,7 +178,7 @@ mod tests {
                 head.push(stream.read_u8().await.expect("a whole head"));
             }
             let head = String::from_utf8_lossy(&head);
-            let (status, body) = answer(head.lines().next().unwrap_or_default());
+            let (status, body) = response(head.lines().next().unwrap_or_default());
             let length = body.len();
             let text = format!(
                 "HTTP/1.1 {status} x\r\ncontent-length: {length}\r\nconnection: close\r\n\
@@ -189,31 +189,31 @@ mod tests {
     }
 
     /// Returns the history of the final reading of elements 1 and 2.
-    async fn read_through(answer: fn(&str) -> (u16, &'static str)) -> History {
+    async fn final_read_history(response: fn(&str) -> (u16, &'static str)) -> OperationHistory {
         let dir = tempfile::tempdir().expect("there is room for a file");
         let path = dir.path().join("history.jsonl");
-        let recorder = Arc::new(Recorder::create(&path).expect("a new file"));
+        let recorder = Arc::new(HistoryRecorder::create(&path).expect("a new file"));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let at = listener.local_addr().expect("it is bound");
-        let nodes = vec![Machine::new(Some(1), format!("http://{at}"))];
-        let keys = Keys::new(1, 1, 1);
-        let shared = Arc::new(Shared::new(Arc::clone(&recorder), nodes, "r".to_owned(), 1, keys));
+        let nodes = vec![TestMachine::new(Some(1), format!("http://{at}"))];
+        let keys = RotatingKeyPool::new(1, 1, 1);
+        let shared = Arc::new(WorkloadContext::new(Arc::clone(&recorder), nodes, "r".to_owned(), 1, keys));
         shared.values.store(3, Ordering::Relaxed);
         tokio::select! {
             biased;
-            () = read_all(&shared) => {}
-            () = serve(listener, answer) => {}
+            () = read_whole_set(&shared) => {}
+            () = serve_mock_http(listener, response) => {}
         }
         recorder.finish().expect("it was written");
-        read(&path).expect("it was written so")
+        read_history_file(&path).expect("it was written so")
     }
 
     const NO_LEADER: &str = r#"{"code":"no-leader","title":"x","status":503,"detail":"x",
 "outcome":"not_applied","retry":"safe","hint":"x"}"#;
 
     #[tokio::test]
-    async fn the_set_is_read_by_pages_to_its_end() {
-        let history = read_through(|line| {
+    async fn final_read_pages_through_the_whole_set() {
+        let history = final_read_history(|line| {
             // A key that does not hold its element, and the end.
             let first = r#"{"items":[{"key":"r1.0","value":"1","revision":"7"}],"cursor":"c",
         "shards":[{"shard":1,"applied":"9"}]}"#;
@@ -222,22 +222,22 @@ mod tests {
         });
         let history = history.await;
         let told = history.operations.iter().map(|it| {
-            let answer = it.answer().expect("it was answered");
-            let more = answer.page.as_ref().is_some_and(|page| page.more);
-            (it.function, it.value.clone(), answer.value.clone(), more)
+            let response = it.ok_payload().expect("it was answered");
+            let more = response.page.as_ref().is_some_and(|page| page.more);
+            (it.function, it.value.clone(), response.value.clone(), more)
         });
         let expected = [
-            (Function::List, Value::Null, Value::Many(vec![1]), true),
-            (Function::List, Value::One(1), Value::Many(vec![u64::MAX]), false),
+            (OperationFunction::List, HistoryValue::Null, HistoryValue::Many(vec![1]), true),
+            (OperationFunction::List, HistoryValue::One(1), HistoryValue::Many(vec![u64::MAX]), false),
         ];
         assert_eq!(told.collect::<Vec<_>>(), expected);
-        let shards = history.operations[0].answer().and_then(|it| it.page.clone());
+        let shards = history.operations[0].ok_payload().and_then(|it| it.page.clone());
         assert_eq!(shards.map(|page| page.shards), Some(vec![(1, 9)]));
     }
 
     #[tokio::test]
-    async fn where_a_node_cannot_list_the_set_is_read_by_key() {
-        let history = read_through(|line| {
+    async fn final_read_falls_back_to_gets_if_listing_fails() {
+        let history = final_read_history(|line| {
             if line.contains("/v1/kv?prefix64=") {
                 return (503, NO_LEADER);
             }
@@ -252,12 +252,11 @@ mod tests {
             }
         });
         let history = history.await;
-        let pages: Vec<_> =
-            history.operations.iter().filter(|it| it.function == Function::List).collect();
-        assert_eq!(pages.len(), FINAL_ATTEMPTS);
+        let pages: Vec<_> = history.operations.iter().filter(|it| it.function == OperationFunction::List).collect();
+        assert_eq!(pages.len(), FINAL_READ_ATTEMPTS);
         assert!(pages.iter().all(|it| it.error() == Some("503 no-leader")), "{pages:?}");
         let last = history.operations.last().expect("there is one");
-        assert_eq!(last.function, Function::ReadAll);
-        assert_eq!(last.answer().map(|it| it.value.clone()), Some(Value::Many(vec![2])));
+        assert_eq!(last.function, OperationFunction::ReadAll);
+        assert_eq!(last.ok_payload().map(|it| it.value.clone()), Some(HistoryValue::Many(vec![2])));
     }
 }

@@ -5,37 +5,36 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Decode, DecodeError, Encode, Sink, Source};
+use super::{ByteSink, ByteSource, Decode, DecodeError, Encode};
 use crate::limits;
 use crate::types::{NodeId, Slot};
 
 /// An encoding of `T` other than its default.
-pub trait Format<T> {
-    /// Appends `value` to `out`.
-    fn put(&self, value: &T, out: &mut impl Sink);
+pub trait FieldFormat<T> {
+    fn put(&self, value: &T, out: &mut impl ByteSink);
     /// Reads a value from the front of `input`.
-    fn get(&self, input: &mut impl Source) -> Result<T, DecodeError>;
+    fn get(&self, input: &mut impl ByteSource) -> Result<T, DecodeError>;
 
     /// Reads a value that must fill `input`.
-    fn decode(&self, mut input: impl Source) -> Result<T, DecodeError> {
+    fn decode(&self, mut input: impl ByteSource) -> Result<T, DecodeError> {
         let value = self.get(&mut input)?;
-        input.end().map(|()| value)
+        input.expect_end().map(|()| value)
     }
 }
 
 /// A value, to be encoded in the format `F`.
 #[derive(Debug)]
-pub struct Formatted<'a, F, T>(pub F, pub &'a T);
+pub struct WithFormat<'a, F, T>(pub F, pub &'a T);
 
-impl<T, F: Format<T>> Encode for Formatted<'_, F, T> {
-    fn put(&self, out: &mut impl Sink) {
+impl<T, F: FieldFormat<T>> Encode for WithFormat<'_, F, T> {
+    fn put(&self, out: &mut impl ByteSink) {
         self.0.put(self.1, out);
     }
 }
 
 /// A count and that many items. Decoding refuses a count above the limit.
 #[derive(Clone, Copy, Debug)]
-pub enum List {
+pub enum ListFormat {
     /// A `u16` count, its limit, and its name in errors.
     U16(usize, &'static str),
     /// The same with a `u32` count.
@@ -43,14 +42,14 @@ pub enum List {
 }
 
 /// A list with a `u32` count that only the input's length limits.
-pub const LIST32: List = List::U32(usize::MAX, "list");
+pub const LIST32: ListFormat = ListFormat::U32(usize::MAX, "list");
 /// A list with at most one item per node of a cluster.
-pub const NODES: List = List::U16(limits::NODES_MAX, "number of nodes");
+pub const NODES: ListFormat = ListFormat::U16(limits::NODES_MAX, "number of nodes");
 
-impl List {
+impl ListFormat {
     /// Reads the count.
     #[inline]
-    pub fn get_len(self, input: &mut impl Source) -> Result<usize, DecodeError> {
+    pub fn decode_len(self, input: &mut impl ByteSource) -> Result<usize, DecodeError> {
         match self {
             Self::U16(max, what) => input.read_len16(max, what),
             Self::U32(max, what) => input.read_len32(max, what),
@@ -58,41 +57,41 @@ impl List {
     }
 }
 
-impl<T: Encode + Decode> Format<Vec<T>> for List {
+impl<T: Encode + Decode> FieldFormat<Vec<T>> for ListFormat {
     #[inline]
-    fn put(&self, items: &Vec<T>, out: &mut impl Sink) {
+    fn put(&self, items: &Vec<T>, out: &mut impl ByteSink) {
         match self {
-            Self::U16(..) => out.list16(items.iter()),
-            Self::U32(..) => out.list32(items.iter()),
+            Self::U16(..) => out.put_list16(items.iter()),
+            Self::U32(..) => out.put_list32(items.iter()),
         }
     }
 
     #[inline]
-    fn get(&self, input: &mut impl Source) -> Result<Vec<T>, DecodeError> {
-        let count = self.get_len(input)?;
-        input.items(count)
+    fn get(&self, input: &mut impl ByteSource) -> Result<Vec<T>, DecodeError> {
+        let count = self.decode_len(input)?;
+        input.read_items(count)
     }
 }
 
 /// A list, a condition that it must meet in both directions, and the condition's name in errors.
 #[derive(Debug)]
-pub struct Checked<T>(pub List, pub fn(&[T]) -> bool, pub &'static str);
+pub struct CheckedListFormat<T>(pub ListFormat, pub fn(&[T]) -> bool, pub &'static str);
 
-impl<T: Encode + Decode> Format<Vec<T>> for Checked<T> {
-    fn put(&self, items: &Vec<T>, out: &mut impl Sink) {
+impl<T: Encode + Decode> FieldFormat<Vec<T>> for CheckedListFormat<T> {
+    fn put(&self, items: &Vec<T>, out: &mut impl ByteSink) {
         out.require(|| self.1(items), self.2);
         self.0.put(items, out);
     }
 
-    fn get(&self, input: &mut impl Source) -> Result<Vec<T>, DecodeError> {
+    fn get(&self, input: &mut impl ByteSource) -> Result<Vec<T>, DecodeError> {
         let items: Vec<T> = self.0.get(input)?;
         if self.1(&items) { Ok(items) } else { Err(DecodeError::OutOfBounds { what: self.2 }) }
     }
 }
 
 /// Ranges of slots in canonical form: ascending, and neither empty nor adjacent.
-pub const SLOTS: Checked<RangeInclusive<Slot>> = Checked(
-    List::U16(usize::MAX, "list"),
+pub const SLOTS: CheckedListFormat<RangeInclusive<Slot>> = CheckedListFormat(
+    ListFormat::U16(usize::MAX, "list"),
     |slots| {
         slots.iter().all(|range| range.start() <= range.end())
             && slots.is_sorted_by(|a, b| a.end().number() + 1 < b.start().number())
@@ -102,11 +101,11 @@ pub const SLOTS: Checked<RangeInclusive<Slot>> = Checked(
 
 /// A flag and, if it is set, a value in the given format.
 #[derive(Debug)]
-pub struct Optional<F>(pub F);
+pub struct OptionFormat<F>(pub F);
 
-impl<T, F: Format<T>> Format<Option<T>> for Optional<F> {
+impl<T, F: FieldFormat<T>> FieldFormat<Option<T>> for OptionFormat<F> {
     #[inline]
-    fn put(&self, option: &Option<T>, out: &mut impl Sink) {
+    fn put(&self, option: &Option<T>, out: &mut impl ByteSink) {
         option.is_some().put(out);
         if let Some(value) = option {
             self.0.put(value, out);
@@ -114,53 +113,53 @@ impl<T, F: Format<T>> Format<Option<T>> for Optional<F> {
     }
 
     #[inline]
-    fn get(&self, input: &mut impl Source) -> Result<Option<T>, DecodeError> {
+    fn get(&self, input: &mut impl ByteSource) -> Result<Option<T>, DecodeError> {
         input.read::<bool>()?.then(|| self.0.get(input)).transpose()
     }
 }
 
 /// A `T` that is encoded as a `W`: the conversions to `W` and back.
 #[derive(Debug)]
-pub struct Via<T, W>(pub fn(&T) -> W, pub fn(W) -> Result<T, DecodeError>);
+pub struct ConvertedFormat<T, W>(pub fn(&T) -> W, pub fn(W) -> Result<T, DecodeError>);
 
-impl<T, W: Encode + Decode> Format<T> for Via<T, W> {
+impl<T, W: Encode + Decode> FieldFormat<T> for ConvertedFormat<T, W> {
     #[inline]
-    fn put(&self, value: &T, out: &mut impl Sink) {
+    fn put(&self, value: &T, out: &mut impl ByteSink) {
         self.0(value).put(out);
     }
 
     #[inline]
-    fn get(&self, input: &mut impl Source) -> Result<T, DecodeError> {
+    fn get(&self, input: &mut impl ByteSource) -> Result<T, DecodeError> {
         self.1(input.read()?)
     }
 }
 
 /// Whole milliseconds as a `u32`, saturating.
-pub const MILLIS32: Via<Duration, u32> = Via(
+pub const MILLIS32: ConvertedFormat<Duration, u32> = ConvertedFormat(
     |duration| u32::try_from(duration.as_millis()).unwrap_or(u32::MAX),
     |ms| Ok(Duration::from_millis(ms.into())),
 );
 
 /// Whole milliseconds as a `u64`, saturating.
-pub const MILLIS64: Via<Duration, u64> = Via(
+pub const MILLIS64: ConvertedFormat<Duration, u64> = ConvertedFormat(
     |duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX),
     |ms| Ok(Duration::from_millis(ms)),
 );
 
 /// A node id, or 0 for none.
-pub const NODE_OR_ZERO: Via<Option<NodeId>, u32> =
-    Via(|node| node.map_or(0, |node| node.0), |id| Ok((id != 0).then_some(NodeId(id))));
+pub const NODE_OR_ZERO: ConvertedFormat<Option<NodeId>, u32> =
+    ConvertedFormat(|node| node.map_or(0, |node| node.0), |id| Ok((id != 0).then_some(NodeId(id))));
 
 /// A byte string with a `u16` length.
 #[derive(Debug)]
-pub struct Bytes16;
+pub struct Bytes16Format;
 
-impl Format<Bytes> for Bytes16 {
-    fn put(&self, bytes: &Bytes, out: &mut impl Sink) {
-        out.bytes16(bytes);
+impl FieldFormat<Bytes> for Bytes16Format {
+    fn put(&self, bytes: &Bytes, out: &mut impl ByteSink) {
+        out.put_bytes16(bytes);
     }
 
-    fn get(&self, input: &mut impl Source) -> Result<Bytes, DecodeError> {
+    fn get(&self, input: &mut impl ByteSource) -> Result<Bytes, DecodeError> {
         let len: u16 = input.read()?;
         input.read_raw(len.into())
     }
@@ -168,14 +167,14 @@ impl Format<Bytes> for Bytes16 {
 
 /// A text like any other, except that encoding cuts it to [`limits::TEXT_BYTES_MAX`] and does not panic.
 #[derive(Debug)]
-pub struct TruncatedText;
+pub struct TruncatedTextFormat;
 
-impl Format<String> for TruncatedText {
-    fn put(&self, text: &String, out: &mut impl Sink) {
-        out.bytes16(&text.as_bytes()[..text.floor_char_boundary(limits::TEXT_BYTES_MAX)]);
+impl FieldFormat<String> for TruncatedTextFormat {
+    fn put(&self, text: &String, out: &mut impl ByteSink) {
+        out.put_bytes16(&text.as_bytes()[..text.floor_char_boundary(limits::TEXT_BYTES_MAX)]);
     }
 
-    fn get(&self, input: &mut impl Source) -> Result<String, DecodeError> {
+    fn get(&self, input: &mut impl ByteSource) -> Result<String, DecodeError> {
         input.read()
     }
 }

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Decode, DecodeError, Encode, Sink, Source, layout};
+use super::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout};
 use crate::limits;
 use crate::types::{
-    Boot, ClusterId, DirectoryId, Epoch, GroupId, Key, LogPosition, LogTime, NodeId, OperationId,
-    Release, ReplicaId, Revision, Role, Sequence, ShardId, Slot, Term, TtlMs, Value, Vote,
+    BootNumber, ClusterId, DirectoryId, GroupId, Key, LeaderTerm, LogPosition, LogTime, MapEpoch, NodeId, OperationId,
+    ReleaseVersion, ReplicaId, ReplicaRole, Revision, ShardId, Slot, TtlMs, Value, Vote, WalSequence,
 };
 
 const _: () = assert!(limits::KEY_BYTES_MAX <= u16::MAX as usize);
@@ -21,7 +21,7 @@ macro_rules! encoding {
     ($(<$($param:ident),+>)? for $type:ty, |$this:pat_param, $out:ident| $put:expr, |$input:ident| $get:expr) => {
         impl$(<$($param: Encode),+>)? Encode for $type {
             #[inline]
-            fn put(&self, $out: &mut impl Sink) {
+            fn put(&self, $out: &mut impl ByteSink) {
                 let $this = self;
                 $put;
             }
@@ -29,7 +29,7 @@ macro_rules! encoding {
 
         impl$(<$($param: Decode),+>)? Decode for $type {
             #[inline]
-            fn get($input: &mut impl Source) -> Result<Self, DecodeError> {
+            fn get($input: &mut impl ByteSource) -> Result<Self, DecodeError> {
                 $get
             }
         }
@@ -40,27 +40,27 @@ macro_rules! integers {
     ($($type:ty),+) => {$(
         impl Encode for $type {
             #[inline]
-            fn put(&self, out: &mut impl Sink) {
-                put_ordered(out, self.to_le_bytes(), self.to_be_bytes());
+            fn put(&self, out: &mut impl ByteSink) {
+                put_endian(out, self.to_le_bytes(), self.to_be_bytes());
             }
         }
 
         impl Decode for $type {
             #[inline]
-            fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
-                get_ordered(input, Self::from_le_bytes, Self::from_be_bytes)
+            fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+                get_endian(input, Self::from_le_bytes, Self::from_be_bytes)
             }
         }
     )+};
 }
 
 #[inline]
-fn put_ordered<S: Sink, const N: usize>(out: &mut S, little: [u8; N], big: [u8; N]) {
-    out.raw(if S::LITTLE_ENDIAN { &little } else { &big });
+fn put_endian<S: ByteSink, const N: usize>(out: &mut S, little: [u8; N], big: [u8; N]) {
+    out.put_raw(if S::LITTLE_ENDIAN { &little } else { &big });
 }
 
 #[inline]
-fn get_ordered<S: Source, T, const N: usize>(
+fn get_endian<S: ByteSource, T, const N: usize>(
     input: &mut S,
     little: impl FnOnce([u8; N]) -> T,
     big: impl FnOnce([u8; N]) -> T,
@@ -84,28 +84,28 @@ tuples!((A 0, B 1) (A 0, B 1, C 2) (A 0, B 1, C 2, D 3) (A 0, B 1, C 2, D 3, E 4
 
 impl<T: Encode> Encode for &T {
     #[inline]
-    fn put(&self, out: &mut impl Sink) {
+    fn put(&self, out: &mut impl ByteSink) {
         T::put(self, out);
     }
 }
 
 impl<const N: usize> Encode for [u8; N] {
     #[inline]
-    fn put(&self, out: &mut impl Sink) {
-        out.raw(self);
+    fn put(&self, out: &mut impl ByteSink) {
+        out.put_raw(self);
     }
 }
 
 impl<const N: usize> Decode for [u8; N] {
     #[inline]
-    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
-        let array = *input.rest().first_chunk().ok_or(DecodeError::Truncated)?;
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        let array = *input.remaining_bytes().first_chunk().ok_or(DecodeError::Truncated)?;
         input.skip(N)?;
         Ok(array)
     }
 }
 
-encoding!(for (), |(), out| out.raw(&[]), |_input| Ok(()));
+encoding!(for (), |(), out| out.put_raw(&[]), |_input| Ok(()));
 encoding!(<T> for Box<T>, |value, out| T::put(value, out), |input| input.read().map(Self::new));
 encoding!(<T> for Arc<T>, |value, out| T::put(value, out), |input| input.read().map(Self::new));
 
@@ -122,7 +122,7 @@ encoding!(<T> for Option<T>,
     },
     |input| input.read::<bool>()?.then(|| input.read()).transpose());
 
-encoding!(for Bytes, |bytes, out| out.bytes32(bytes), |input| {
+encoding!(for Bytes, |bytes, out| out.put_bytes32(bytes), |input| {
     let len: u32 = input.read()?;
     input.read_raw(len as usize)
 });
@@ -130,7 +130,7 @@ encoding!(for Bytes, |bytes, out| out.bytes32(bytes), |input| {
 encoding!(for String,
 |text, out| {
     out.require(|| text.len() <= limits::TEXT_BYTES_MAX, "text");
-    out.bytes16(text.as_bytes());
+    out.put_bytes16(text.as_bytes());
 },
 |input| {
     let len = input.read_len16(limits::TEXT_BYTES_MAX, "text")?;
@@ -138,33 +138,33 @@ encoding!(for String,
     text.map_err(|error| DecodeError::invalid(format!("a text is not UTF-8: {error}")))
 });
 
-fn get_list16<T: Decode, C: FromIterator<T>>(input: &mut impl Source) -> Result<C, DecodeError> {
+fn get_list16<T: Decode, C: FromIterator<T>>(input: &mut impl ByteSource) -> Result<C, DecodeError> {
     let count: u16 = input.read()?;
-    input.items(count.into())
+    input.read_items(count.into())
 }
 
-encoding!(<T> for Vec<T>, |items, out| out.list16(items.iter()), |input| get_list16(input));
+encoding!(<T> for Vec<T>, |items, out| out.put_list16(items.iter()), |input| get_list16(input));
 
 impl<T: Encode> Encode for BTreeSet<T> {
-    fn put(&self, out: &mut impl Sink) {
-        out.list16(self.iter());
+    fn put(&self, out: &mut impl ByteSink) {
+        out.put_list16(self.iter());
     }
 }
 
 impl<T: Decode + Ord> Decode for BTreeSet<T> {
-    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         get_list16(input)
     }
 }
 
 impl<K: Encode, V: Encode> Encode for BTreeMap<K, V> {
-    fn put(&self, out: &mut impl Sink) {
-        out.list16(self.iter());
+    fn put(&self, out: &mut impl ByteSink) {
+        out.put_list16(self.iter());
     }
 }
 
 impl<K: Decode + Ord, V: Decode> Decode for BTreeMap<K, V> {
-    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         get_list16(input)
     }
 }
@@ -173,22 +173,22 @@ encoding!(<T> for RangeInclusive<T>,
     |range, out| (range.start(), range.end()).put(out),
     |input| Ok(input.read()?..=input.read()?));
 
-layout!(struct Boot { 0 });
+layout!(struct BootNumber { 0 });
 layout!(struct ClusterId { 0 });
 layout!(struct DirectoryId { 0 });
-layout!(struct Epoch { 0 });
+layout!(struct MapEpoch { 0 });
 layout!(struct LogTime { 0 });
 layout!(struct NodeId { 0 });
 layout!(struct OperationId { 0 });
 layout!(struct ReplicaId { 0 });
 layout!(struct Revision { 0 });
-layout!(struct Sequence { 0 });
+layout!(struct WalSequence { 0 });
 layout!(struct ShardId { 0 });
-layout!(struct Term { number, leader });
+layout!(struct LeaderTerm { number, leader });
 layout!(struct LogPosition { term, index });
 layout!(struct Vote { term, committed });
-layout!(struct Release { major, minor });
-layout!(enum Role as u8, "role",
+layout!(struct ReleaseVersion { major, minor });
+layout!(enum ReplicaRole as u8, "role",
     [Self::Leader, Self::Follower, Self::Candidate, Self::Learner, Self::Halted]);
 
 encoding!(for GroupId,
@@ -199,24 +199,24 @@ encoding!(for Slot,
     |slot, out| slot.number().put(out),
     |input| Self::new(input.read()?).ok_or(DecodeError::OutOfBounds { what: "slot" }));
 
-encoding!(for Key, |key, out| out.bytes16(key.as_bytes()), |input| {
+encoding!(for Key, |key, out| out.put_bytes16(key.as_bytes()), |input| {
     let len = input.read_len16(limits::KEY_BYTES_MAX, "key")?;
     Self::try_from(input.read_raw(len)?).map_err(|_empty| DecodeError::OutOfBounds { what: "key" })
 });
 
-encoding!(for Value, |value, out| out.bytes32(value.as_bytes()), |input| {
+encoding!(for Value, |value, out| out.put_bytes32(value.as_bytes()), |input| {
     let len = input.read_len32(limits::VALUE_BYTES_MAX, "value")?;
     Self::try_from(input.read_raw(len)?).map_err(|_long| DecodeError::OutOfBounds { what: "value" })
 });
 
-const TTLS: RangeInclusive<u64> = 1..=limits::TTL_MS_MAX;
+const TTL_MS_RANGE: RangeInclusive<u64> = 1..=limits::TTL_MS_MAX;
 
 encoding!(for TtlMs,
 |ttl, out| {
-    out.require(|| TTLS.contains(&ttl.0), "time to live");
+    out.require(|| TTL_MS_RANGE.contains(&ttl.0), "time to live");
     ttl.0.put(out);
 },
 |input| match input.read()? {
-    ms if TTLS.contains(&ms) => Ok(Self(ms)),
+    ms if TTL_MS_RANGE.contains(&ms) => Ok(Self(ms)),
     _ => Err(DecodeError::OutOfBounds { what: "time to live" }),
 });

@@ -2,7 +2,7 @@
 //!
 //! A type with a byte representation implements [`Encode`] and [`Decode`], usually through one
 //! [`layout!`] that lists its fields in order. A field is encoded as its type says, unless the layout
-//! names another [`Format`] for it. `docs/formats.md` has the table of encodings.
+//! names another [`FieldFormat`] for it. `docs/formats.md` has the table of encodings.
 //!
 //! # Invariants
 //!
@@ -25,8 +25,8 @@ pub mod types;
 mod tests;
 
 pub use self::formats::{
-    Bytes16, Checked, Format, Formatted, LIST32, List, MILLIS32, MILLIS64, NODE_OR_ZERO, NODES,
-    Optional, SLOTS, TruncatedText, Via,
+    Bytes16Format, CheckedListFormat, ConvertedFormat, FieldFormat, LIST32, ListFormat, MILLIS32, MILLIS64,
+    NODE_OR_ZERO, NODES, OptionFormat, SLOTS, TruncatedTextFormat, WithFormat,
 };
 
 /// Why bytes could not be decoded. Nothing was changed.
@@ -38,70 +38,45 @@ pub enum DecodeError {
          the older one"
     )]
     UnknownVersion {
-        /// What was being decoded.
         what: &'static str,
-        /// The version in the input.
         found: u8,
         /// The latest version that this release reads.
         known: u8,
     },
     /// They name a variant that this release does not know.
     #[error("tag {tag} of a {what} is unknown; if a newer release wrote it, upgrade this one")]
-    UnknownTag {
-        /// What was being decoded.
-        what: &'static str,
-        /// The tag in the input.
-        tag: u8,
-    },
-    /// They end too early.
+    UnknownTag { what: &'static str, tag: u8 },
     #[error("the bytes end too early")]
     Truncated,
-    /// They continue after the end.
     #[error("{bytes} bytes follow the end")]
-    Trailing {
-        /// How many are left over.
-        bytes: usize,
-    },
+    TrailingBytes { bytes: usize },
     /// A length or count exceeds its limit.
     #[error("a {what} is out of bounds: {found}, where the limit is {max}")]
-    TooLarge {
-        /// What was being decoded.
-        what: &'static str,
-        /// The length or count in the input.
-        found: usize,
-        /// The limit.
-        max: usize,
-    },
+    TooLarge { what: &'static str, found: usize, max: usize },
     /// A field has a value that no correct node writes.
     #[error("a {what} is out of bounds")]
-    OutOfBounds {
-        /// The field.
-        what: &'static str,
-    },
-    /// Anything else, in words.
+    OutOfBounds { what: &'static str },
     #[error("{0}")]
     Invalid(String),
 }
 
 impl DecodeError {
-    /// Returns [`DecodeError::Invalid`] with this description.
     pub fn invalid(what: impl Into<String>) -> Self {
         Self::Invalid(what.into())
     }
 }
 
-/// A value that can be written as bytes.
 pub trait Encode {
     /// Appends the value to `out`.
     ///
     /// # Panics
     ///
-    /// If the value breaks a bound that is checked with [`Sink::require`].
-    fn put(&self, out: &mut impl Sink);
+    /// If the value breaks a bound that is checked with [`ByteSink::require`].
+    fn put(&self, out: &mut impl ByteSink);
 
     /// Returns how many bytes [`Encode::put`] writes. It neither allocates nor checks bounds.
     fn encoded_len(&self) -> usize {
-        let mut counter = Counter(0);
+        let mut counter = CountingSink(0);
         self.put(&mut counter);
         counter.0
     }
@@ -114,36 +89,29 @@ pub trait Encode {
     }
 }
 
-/// A value that can be read from bytes.
 pub trait Decode: Sized {
-    /// Reads a value from the front of `input`.
-    fn get(input: &mut impl Source) -> Result<Self, DecodeError>;
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError>;
 
     /// Reads a value that must fill `input`.
-    fn from_bytes(mut input: impl Source) -> Result<Self, DecodeError> {
+    fn from_bytes(mut input: impl ByteSource) -> Result<Self, DecodeError> {
         let value = input.read()?;
-        input.end()?;
+        input.expect_end()?;
         Ok(value)
     }
 
     /// Reads a version byte, which must be `known`, and a value that fills the rest of `input`.
-    fn from_versioned(
-        mut input: impl Source,
-        known: u8,
-        what: &'static str,
-    ) -> Result<Self, DecodeError> {
-        input.version(known, what)?;
+    fn from_versioned(mut input: impl ByteSource, known: u8, what: &'static str) -> Result<Self, DecodeError> {
+        input.expect_version(known, what)?;
         Self::from_bytes(input)
     }
 }
 
-/// Where encoded bytes go.
-pub trait Sink: Sized {
+pub trait ByteSink: Sized {
     /// The byte order of integers.
     const LITTLE_ENDIAN: bool = false;
 
     /// Appends bytes without a length.
-    fn raw(&mut self, bytes: &[u8]);
+    fn put_raw(&mut self, bytes: &[u8]);
 
     /// Panics unless `holds`: the caller should have validated the value. Skipped when only
     /// measuring, so that callers can measure a value before they validate it.
@@ -154,7 +122,7 @@ pub trait Sink: Sized {
 
     /// Appends a length or count as a `u16`.
     #[inline]
-    fn len16(&mut self, len: usize) {
+    fn put_len16(&mut self, len: usize) {
         let len = u16::try_from(len);
         self.require(|| len.is_ok(), "16-bit length");
         len.unwrap_or_default().put(self);
@@ -162,7 +130,7 @@ pub trait Sink: Sized {
 
     /// Appends a length or count as a `u32`.
     #[inline]
-    fn len32(&mut self, len: usize) {
+    fn put_len32(&mut self, len: usize) {
         let len = u32::try_from(len);
         self.require(|| len.is_ok(), "32-bit length");
         len.unwrap_or_default().put(self);
@@ -170,70 +138,63 @@ pub trait Sink: Sized {
 
     /// Appends a `u16` length and the bytes.
     #[inline]
-    fn bytes16(&mut self, bytes: &[u8]) {
-        self.len16(bytes.len());
-        self.raw(bytes);
+    fn put_bytes16(&mut self, bytes: &[u8]) {
+        self.put_len16(bytes.len());
+        self.put_raw(bytes);
     }
 
     /// Appends a `u32` length and the bytes.
     #[inline]
-    fn bytes32(&mut self, bytes: &[u8]) {
-        self.len32(bytes.len());
-        self.raw(bytes);
+    fn put_bytes32(&mut self, bytes: &[u8]) {
+        self.put_len32(bytes.len());
+        self.put_raw(bytes);
     }
 
     /// Appends a `u16` count and the items.
-    fn list16(&mut self, items: impl ExactSizeIterator<Item: Encode>) {
-        self.len16(items.len());
+    fn put_list16(&mut self, items: impl ExactSizeIterator<Item: Encode>) {
+        self.put_len16(items.len());
         items.for_each(|item| item.put(self));
     }
 
     /// Appends a `u32` count and the items.
-    fn list32(&mut self, items: impl ExactSizeIterator<Item: Encode>) {
-        self.len32(items.len());
+    fn put_list32(&mut self, items: impl ExactSizeIterator<Item: Encode>) {
+        self.put_len32(items.len());
         items.for_each(|item| item.put(self));
     }
 }
 
 /// Where bytes are decoded from: [`Bytes`], or a slice, from which byte strings are copied.
-pub trait Source: Sized {
+pub trait ByteSource: Sized {
     /// The byte order of integers.
     const LITTLE_ENDIAN: bool = false;
 
-    /// Returns the unread bytes.
-    fn rest(&self) -> &[u8];
+    fn remaining_bytes(&self) -> &[u8];
 
-    /// Skips `len` bytes.
     fn skip(&mut self, len: usize) -> Result<(), DecodeError>;
 
-    /// Reads `len` bytes.
     fn read_raw(&mut self, len: usize) -> Result<Bytes, DecodeError>;
 
-    /// Reads a value of the type that the caller expects.
     #[inline]
     fn read<T: Decode>(&mut self) -> Result<T, DecodeError> {
         T::get(self)
     }
 
-    /// Reads a `u16` length or count of at most `max`.
     #[inline]
     fn read_len16(&mut self, max: usize, what: &'static str) -> Result<usize, DecodeError> {
-        at_most(self.read::<u16>()?.into(), max, what)
+        check_limit(self.read::<u16>()?.into(), max, what)
     }
 
-    /// Reads a `u32` length or count of at most `max`.
     #[inline]
     fn read_len32(&mut self, max: usize, what: &'static str) -> Result<usize, DecodeError> {
-        at_most(self.read::<u32>()? as usize, max, what)
+        check_limit(self.read::<u32>()? as usize, max, what)
     }
 
-    /// Reads `count` values.
-    fn items<T: Decode, C: FromIterator<T>>(&mut self, count: usize) -> Result<C, DecodeError> {
+    fn read_items<T: Decode, C: FromIterator<T>>(&mut self, count: usize) -> Result<C, DecodeError> {
         (0..count).map(|_| self.read()).collect()
     }
 
     /// Reads a version byte, which must be `known`.
-    fn version(&mut self, known: u8, what: &'static str) -> Result<(), DecodeError> {
+    fn expect_version(&mut self, known: u8, what: &'static str) -> Result<(), DecodeError> {
         match self.read()? {
             found if found == known => Ok(()),
             found => Err(DecodeError::UnknownVersion { what, found, known }),
@@ -241,39 +202,38 @@ pub trait Source: Sized {
     }
 
     /// Fails if any bytes are unread.
-    fn end(&self) -> Result<(), DecodeError> {
-        match self.rest().len() {
+    fn expect_end(&self) -> Result<(), DecodeError> {
+        match self.remaining_bytes().len() {
             0 => Ok(()),
-            bytes => Err(DecodeError::Trailing { bytes }),
+            bytes => Err(DecodeError::TrailingBytes { bytes }),
         }
     }
 }
 
 #[inline]
-fn at_most(found: usize, max: usize, what: &'static str) -> Result<usize, DecodeError> {
+fn check_limit(found: usize, max: usize, what: &'static str) -> Result<usize, DecodeError> {
     if found <= max { Ok(found) } else { Err(DecodeError::TooLarge { what, found, max }) }
 }
 
-impl Sink for BytesMut {
+impl ByteSink for BytesMut {
     #[inline]
-    fn raw(&mut self, bytes: &[u8]) {
+    fn put_raw(&mut self, bytes: &[u8]) {
         self.extend_from_slice(bytes);
     }
 }
 
-impl Sink for Vec<u8> {
+impl ByteSink for Vec<u8> {
     #[inline]
-    fn raw(&mut self, bytes: &[u8]) {
+    fn put_raw(&mut self, bytes: &[u8]) {
         self.extend_from_slice(bytes);
     }
 }
 
-/// A sink that only counts bytes.
-struct Counter(usize);
+struct CountingSink(usize);
 
-impl Sink for Counter {
+impl ByteSink for CountingSink {
     #[inline]
-    fn raw(&mut self, bytes: &[u8]) {
+    fn put_raw(&mut self, bytes: &[u8]) {
         self.0 += bytes.len();
     }
 
@@ -281,9 +241,9 @@ impl Sink for Counter {
     fn require(&self, _holds: impl FnOnce() -> bool, _what: &str) {}
 }
 
-impl<B: Buf + AsRef<[u8]>> Source for B {
+impl<B: Buf + AsRef<[u8]>> ByteSource for B {
     #[inline]
-    fn rest(&self) -> &[u8] {
+    fn remaining_bytes(&self) -> &[u8] {
         self.as_ref()
     }
 
@@ -302,21 +262,21 @@ impl<B: Buf + AsRef<[u8]>> Source for B {
 #[derive(Debug)]
 pub struct LittleEndian<T>(pub T);
 
-impl<S: Sink> Sink for LittleEndian<&mut S> {
+impl<S: ByteSink> ByteSink for LittleEndian<&mut S> {
     const LITTLE_ENDIAN: bool = true;
 
     #[inline]
-    fn raw(&mut self, bytes: &[u8]) {
-        self.0.raw(bytes);
+    fn put_raw(&mut self, bytes: &[u8]) {
+        self.0.put_raw(bytes);
     }
 }
 
-impl<S: Source> Source for LittleEndian<S> {
+impl<S: ByteSource> ByteSource for LittleEndian<S> {
     const LITTLE_ENDIAN: bool = true;
 
     #[inline]
-    fn rest(&self) -> &[u8] {
-        self.0.rest()
+    fn remaining_bytes(&self) -> &[u8] {
+        self.0.remaining_bytes()
     }
 
     #[inline]
@@ -334,18 +294,17 @@ impl<S: Source> Source for LittleEndian<S> {
 ///
 /// It is the same in every version, so that a damaged file can be told from a newer one.
 #[derive(Clone, Copy, Debug)]
-pub struct Envelope {
+pub struct FileEnvelope {
     /// What errors call the file.
     pub name: &'static str,
-    /// Its first bytes.
     pub magic: [u8; 8],
     /// The version that is written.
     pub version: u16,
 }
 
-impl Envelope {
+impl FileEnvelope {
     /// Returns the bytes of a file whose body `put_body` writes.
-    pub fn wrap(self, put_body: impl FnOnce(&mut BytesMut)) -> Bytes {
+    pub fn encode(self, put_body: impl FnOnce(&mut BytesMut)) -> Bytes {
         let mut out = BytesMut::new();
         (self.magic, self.version).put(&mut out);
         put_body(&mut out);
@@ -354,7 +313,7 @@ impl Envelope {
     }
 
     /// Checks the checksum and the magic of a file. Returns its version and its body.
-    pub fn open(self, mut bytes: Bytes) -> Result<(u16, Bytes), DecodeError> {
+    pub fn decode(self, mut bytes: Bytes) -> Result<(u16, Bytes), DecodeError> {
         let crc: u32 = bytes.split_off(bytes.len().saturating_sub(4)).read()?;
         if crc != crc32fast::hash(&bytes) {
             return Err(DecodeError::invalid("its checksum does not match"));

@@ -3,20 +3,18 @@
 
 use std::time::Duration;
 
-/// Longest key.
 pub const KEY_BYTES_MAX: usize = 1 << 10;
-/// Longest value.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
 /// Longest name of a channel, and longest pattern of names.
 pub const CHANNEL_BYTES_MAX: usize = KEY_BYTES_MAX;
 /// Most bytes that subscriptions of all clients of a node take.
 pub const SUBSCRIPTIONS_BYTES_MAX: usize = 256 << 20;
 /// Most bytes that those of one client take: some 200,000 channels.
-pub const SUBSCRIPTIONS_BYTES_EACH: usize = 64 << 20;
+pub const CLIENT_SUBSCRIPTIONS_BYTES_MAX: usize = 64 << 20;
 /// Most patterns that clients of a node subscribe to: each message is compared with all of them.
 pub const PATTERNS_MAX: usize = 10_000;
 /// Most patterns that one client subscribes to.
-pub const PATTERNS_EACH: usize = 1_000;
+pub const CLIENT_PATTERNS_MAX: usize = 1_000;
 /// Most bytes of unread messages per subscriber, as in Redis.
 pub const UNREAD_BYTES_MAX: usize = 32 << 20;
 /// Most bytes of messages that wait for subscribers and other nodes.
@@ -26,7 +24,6 @@ pub const RELAYED_BYTES_MAX: usize = 16 << 20;
 /// Longest time to live: a hundred years.
 pub const TTL_MS_MAX: u64 = 100 * 366 * 24 * 3600 * 1000;
 
-/// Most commands in one log entry.
 pub const ENTRY_COMMANDS_MAX: usize = 1_024;
 /// Largest encoded log entry. A command that does not fit beside others gets an entry of its own.
 pub const ENTRY_BYTES_MAX: usize = 2 << 20;
@@ -44,7 +41,7 @@ pub const BATCH_CALLS_MAX: usize = 1_024;
 pub const SCRIPT_WRITES_MAX: usize = 1 << 14;
 /// Most reply bytes of these writes, which only the script sees. It is written into each entry: replicas of different
 /// versions must agree on it.
-pub const SCRIPT_ANSWERS_BYTES_MAX: usize = 64 << 20;
+pub const SCRIPT_REPLIES_BYTES_MAX: usize = 64 << 20;
 /// Longest time that a script runs.
 pub const SCRIPT_TIME_MAX: Duration = Duration::from_millis(500);
 /// Longest time that writes to a shard wait for each script that is not known to end.
@@ -56,9 +53,9 @@ pub const SCRIPT_MEMORY_BYTES_MAX: usize = 64 << 20;
 /// Most bytes of scripts that a node caches, for clients that send their hash; the oldest go first.
 pub const SCRIPTS_BYTES_MAX: usize = 32 << 20;
 /// Most arguments of a client's call. Entries may have more: 65,535.
-pub const CALL_WORDS_MAX: usize = 1 << 14;
+pub const CALL_ARGS_MAX: usize = 1 << 14;
 /// Most bytes of a call's reply. It is written into each entry: replicas of different versions must agree on it.
-pub const ANSWER_BYTES_MAX: usize = SCAN_PAGE_BYTES_MAX;
+pub const REPLY_BYTES_MAX: usize = SCAN_PAGE_BYTES_MAX;
 /// Most collection items that a call visits: the shard writes nothing else meanwhile. It is written into each entry,
 /// too.
 pub const VISITS_MAX: usize = 1 << 20;
@@ -90,7 +87,7 @@ pub const IMPORT_WINDOW_BYTES_MAX: usize = 4 << 20;
 pub const IMPORT_LINE_BYTES_MAX: usize = 8 << 20;
 /// Most bytes of values that one transaction reads. It is written into each: replicas of different versions must agree
 /// on it.
-pub const TRANSACTION_FOUND_BYTES_MAX: u32 = 2 << 20;
+pub const TRANSACTION_READ_BYTES_MAX: u32 = 2 << 20;
 /// Expired keys that one entry may remove, besides as many as the entry before it may have given a deadline. The sum is
 /// written into each entry: replicas of different versions must agree on it.
 pub const EXPIRED_PER_ENTRY: u32 = 4_096;
@@ -102,23 +99,21 @@ pub const READS_PER_ENTRY_MAX: usize = 4_096;
 /// Shortest time between two entries of a shard that record reads.
 pub const READS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Interval between checks of a node's memory usage.
-pub const SPACE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub const MEMORY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest such interval while it evicts, for each of its replicas.
-pub const SPACE_POLL_INTERVAL_EACH: Duration = Duration::from_millis(4);
+pub const MEMORY_POLL_PER_REPLICA: Duration = Duration::from_millis(4);
 /// Most namespaces of a cluster. Entries name one by a byte.
 pub const NAMESPACES_MAX: usize = 64;
-/// Longest name of a namespace.
 pub const NAMESPACE_NAME_BYTES_MAX: usize = 64;
 
-/// Most commands that a shard has accepted and not yet answered.
+/// Most commands that a shard has accepted and not yet replied to.
 pub const PROPOSALS_INFLIGHT_MAX: usize = 8_192;
 /// Most bytes of such commands.
 pub const PROPOSALS_INFLIGHT_BYTES_MAX: usize = 64 << 20;
-/// Longest time that a shard with commands waits for clients that were just answered, so that their next
-/// commands share its entry.
+/// Longest time that a shard waits for clients that just got a reply, so that their next commands share its entry.
 pub const ROUND_WAIT_MAX: Duration = Duration::from_millis(2);
 /// It waits at most 1/N of the last entry's latency, within the precision of a millisecond timer.
-pub const ROUND_WAIT_PART: u32 = 4;
+pub const ROUND_WAIT_DIVISOR: u32 = 4;
 /// Most linearizable reads of a shard that wait for their confirmation.
 pub const READS_WAITING_MAX: usize = 8_192;
 /// Most requests at a node that wait for a key to change: each holds a connection, and others need some too.
@@ -136,19 +131,19 @@ pub const HISTORY_CHUNK_EVENTS_MAX: usize = 32;
 pub const HISTORY_PAGE_BYTES: usize = 32 << 10;
 /// Longest time that another node's read of a history waits for events.
 pub const HISTORY_POLL_MAX: Duration = Duration::from_millis(250);
-/// How long a node may take to answer such a read before the next replica is asked.
-pub const HISTORY_ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Timeout of such a read, after which the next replica is tried.
+pub const HISTORY_RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Most pages of old events that the watches of a node fetch from other nodes at once.
 pub const WATCH_BACKFILLS_MAX: usize = 16;
 /// Shortest time between two wake-ups of a watch: under load it reads many entries at once.
 pub const WATCH_WAKE_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// That time is at least this for each watch of the node, so that all together wake up 4,000 times a second at most.
-pub const WATCH_WAKE_INTERVAL_EACH: Duration = Duration::from_micros(250);
+pub const WAKE_INTERVAL_PER_WATCH: Duration = Duration::from_micros(250);
 /// Time without events after which a watch reports its position.
 pub const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause before the replicas of a shard are asked again, when none has answered.
+/// Pause before retrying a shard's replicas when none has responded.
 pub const WATCH_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a replica or a mirror may be out of touch and still serve watches.
+/// Maximum staleness at which a replica or mirror still serves watches.
 pub const WATCH_STALENESS_MAX: Duration = Duration::from_secs(5);
 /// How long a change of `notify-keyspace-events` waits for a node to put it into effect.
 pub const NOTIFY_SETTING_TIMEOUT: Duration = Duration::from_secs(3);
@@ -171,7 +166,6 @@ pub const FRAMES_INFLIGHT_MAX: usize = 4_096;
 pub const SEND_QUEUE_BYTES_MAX: usize = 64 << 20;
 /// Bytes of unsent responses to a peer past which no more are built for its requests in progress.
 pub const RESPONSES_QUEUED_BYTES_MAX: usize = 4 << 20;
-/// How long a handshake may take.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Most accepted peer connections that have not completed their handshake.
 pub const HANDSHAKES_INFLIGHT_MAX: usize = 64;
@@ -185,11 +179,9 @@ pub const USERS_BYTES_MAX: usize = 512 << 10;
 pub const GRANT_BYTES_MAX: usize = 8 << 10;
 /// Most roles of a user, and as many passwords and tokens.
 pub const USER_ITEMS_MAX: usize = 16;
-/// Longest name of a user, a role or a token.
 pub const NAME_BYTES_MAX: usize = 64;
 /// Most bytes of all libraries of functions, which change as one entry.
 pub const LIBRARIES_BYTES_MAX: usize = 1 << 20;
-/// Most functions of one library.
 pub const LIBRARY_FUNCTIONS_MAX: usize = 1_000;
 /// Longest handshake message after its fixed head. It must hold [`BOOTS_KEPT_MAX`] nonces.
 pub const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
@@ -198,16 +190,16 @@ pub const CONNECTIONS_MAX: usize = 4 * NODES_MAX + HANDSHAKES_INFLIGHT_MAX;
 /// File descriptors reserved for the log, snapshots and peer connections, which clients cannot use.
 pub const FILES_RESERVED: u64 = 512;
 /// Shortest pause before a peer is dialled again.
-pub const REDIAL_MIN: Duration = Duration::from_millis(50);
+pub const RECONNECT_BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// Longest such pause.
-pub const REDIAL_MAX: Duration = Duration::from_secs(2);
+pub const RECONNECT_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Time between the exchanges of clocks and sequences on a connection.
 pub const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// Exchanges whose minimum gives a peer's round-trip time: the others may have been queued.
 pub const ROUND_TRIPS_KEPT: usize = 5;
 /// Silence after which a connection is considered dead.
 pub const PEER_SILENCE_MAX: Duration = Duration::from_secs(5);
-/// Longest text in a message between nodes: an address, or a sentence that says what is wrong.
+/// Longest text in a message between nodes: an address or an error message.
 pub const TEXT_BYTES_MAX: usize = 1 << 10;
 /// Longest name of a zone: that of a label's value in Kubernetes, where such names often come from.
 pub const ZONE_BYTES_MAX: usize = 63;
@@ -221,31 +213,27 @@ pub const APPENDS_DELAY_MAX: Duration = Duration::from_secs(1);
 pub const COMMIT_HOLD: Duration = Duration::from_millis(5);
 /// How long a follower may take to store entries before the stream that sent them restarts. Longer than
 /// [`PEER_SILENCE_MAX`]: the connection usually fails first.
-pub const APPEND_ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+pub const APPEND_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Most chunks of one snapshot awaiting a reply.
 pub const CHUNKS_INFLIGHT_MAX: usize = 8;
 /// How long a peer may take to store a chunk of a snapshot.
-pub const CHUNK_ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+pub const CHUNK_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a peer may take to publish and install a snapshot that it has received.
-pub const INSTALL_ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
+pub const INSTALL_RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Most (boot, nonce) pairs that an identity keeps; the oldest go first.
 pub const BOOTS_KEPT_MAX: usize = 4_096;
-/// Most nodes in a cluster.
 pub const NODES_MAX: usize = 100;
 /// Most shards of a cluster that hold keys: all but the meta shard.
 pub const SHARDS_MAX: u32 = 256;
-/// Such shards of a new cluster, by default.
 pub const SHARDS_DEFAULT: u32 = 6;
 /// Fewest replicas of a shard, where there are as many nodes: they survive the loss of one.
 pub const REPLICAS_MIN: u32 = 3;
-/// Replicas of each shard of a new cluster, by default.
 pub const REPLICAS_DEFAULT: u32 = 3;
 
 /// How long a node must have been connected without a break before it is preferred as a leader, and how long a leader
 /// leads before it looks for a better one: this avoids flapping.
 pub const LEADER_STABLE_MIN: Duration = Duration::from_secs(5);
-/// Interval between leader balancing checks.
-pub const LEADER_LOOK_INTERVAL: Duration = Duration::from_secs(1);
+pub const LEADER_BALANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// Most entries that a transfer's target may lag: it must catch up first, and writes are blocked until then.
 pub const TRANSFER_LAG_ENTRIES_MAX: u64 = 64;
 /// Most transfers of one shard within [`TRANSFERS_WINDOW`], excluding those requested by an operator.
@@ -253,11 +241,11 @@ pub const TRANSFERS_MAX: usize = 2;
 /// The time in which they are counted.
 pub const TRANSFERS_WINDOW: Duration = Duration::from_secs(60);
 /// How long a leader that an operator chose stays, whatever the preference says.
-pub const OPERATOR_CHOICE_STANDS: Duration = Duration::from_secs(600);
+pub const MANUAL_LEADER_HOLD: Duration = Duration::from_secs(600);
 /// Most transfers that a node remembers; the oldest go first.
-pub const MOVES_KEPT_MAX: usize = 1_024;
+pub const TRANSFERS_KEPT_MAX: usize = 1_024;
 /// Transfers of one shard that it remembers.
-pub const MOVES_KEPT_PER_SHARD: usize = 4;
+pub const TRANSFERS_KEPT_PER_SHARD: usize = 4;
 
 /// Most concurrent membership changes: more would hurt client latency.
 pub const MEMBERSHIP_CHANGES_MAX: usize = 2;
@@ -267,7 +255,7 @@ pub const PLAN_STEPS_MAX: usize = 8 * (SHARDS_MAX as usize + 1);
 /// begins one: replicas of different versions must agree on it.
 pub const OPERATIONS_KEPT_MAX: u16 = 100;
 /// How long a node that is to join, or to get a replica, may be unresponsive before that is aborted.
-pub const NEW_NODE_PATIENCE: Duration = Duration::from_secs(30);
+pub const NEW_NODE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Most bytes in one write to the log: one batch of queued records.
 pub const BATCH_BYTES_MAX: usize = 8 << 20;
@@ -280,7 +268,7 @@ pub const SEGMENT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Time until a write of the log that the disk refused is tried again.
 pub const LOG_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Retry interval for opening a directory when out of file descriptors.
-pub const DESCRIPTOR_WAIT: Duration = Duration::from_millis(10);
+pub const DESCRIPTOR_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// A disk that can hold fewer new files than this is full: a snapshot has several.
 pub const FILES_FREE_MIN: u64 = 32;
 /// Disk bytes reserved for a node's next start, which rewrites the identity and may find the disk full; in addition to
@@ -288,13 +276,11 @@ pub const FILES_FREE_MIN: u64 = 32;
 pub const START_RESERVE_BYTES: usize = 2 << 20;
 /// Delay until a started node restores that reserve, and the retry interval.
 pub const START_RESERVE_INTERVAL: Duration = Duration::from_secs(10);
-/// Bytes of one log segment, by default.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
 /// Smallest setting of the segment size. A segment must hold its head, the largest batch and the
 /// closing batch.
 pub const SEGMENT_BYTES_MIN: u64 = 16 << 20;
-/// Segments on disk past which shards that pin the oldest are made to snapshot, however large the data is,
-/// by default.
+/// Default segment count past which shards that pin the oldest must snapshot, whatever the data size.
 pub const SEGMENTS_MAX_DEFAULT: usize = 32;
 /// Segments that the log may have in any case, unless the setting says fewer.
 pub const SEGMENTS_MIN: usize = 8;
@@ -306,23 +292,23 @@ pub const LOG_REPLAY_BYTES_MAX: u64 = 10 * (32 << 20);
 /// Segments kept for reuse when they are no longer needed; more are deleted. One is the reserve.
 pub const SEGMENTS_FREE_MAX: usize = 2;
 /// A long log keeps more, as its length varies with snapshots: one for every N in use.
-pub const SEGMENTS_FREE_PART: usize = 4;
+pub const SEGMENTS_FREE_DIVISOR: usize = 4;
 /// Snapshots that a starting node loads at the same time. Each needs a copy on disk and sled's cache meanwhile.
 pub const SNAPSHOT_LOADS_MAX: u8 = 2;
 /// Bytes of a new segment that are filled with zeros between two batches.
 pub const SEGMENT_FILL_BYTES: usize = 1 << 20;
 /// Leaders leave 1/N of the log's memory to followers.
-pub const LOG_FOLLOWER_PART: u64 = 8;
+pub const LOG_FOLLOWER_DIVISOR: u64 = 8;
 /// No shard is asked to snapshot before the log reaches 1/N of its limit.
-pub const LOG_SNAPSHOT_PART: u64 = 3;
+pub const LOG_SNAPSHOT_DIVISOR: u64 = 3;
 /// Entries already on disk may keep 1/N of the log's memory.
-pub const LOG_KEPT_PART: u64 = 3;
+pub const LOG_KEPT_DIVISOR: u64 = 3;
 /// How long after a sync the log's writer defers records that nothing waits for, to batch them with the next entries.
 pub const LOG_LINGER: Duration = Duration::from_millis(5);
 /// Most appends whose entries stay in memory once they are on disk.
 pub const LOG_APPENDS_KEPT: usize = 1 << 16;
 /// Bytes of a segment covered by one index position; a shard's entries within are found by scanning.
-pub const LOG_STRETCH_BYTES: u64 = 256 << 10;
+pub const LOG_INDEX_SPAN_BYTES: u64 = 256 << 10;
 /// Bytes of entries that a start applies at a time, unless a single one is larger.
 pub const REPLAY_BYTES: u64 = 1 << 20;
 /// Bytes that are read from a segment at once, unless a batch is larger.
@@ -331,7 +317,7 @@ pub const LOG_READ_AHEAD_BYTES: usize = 64 << 10;
 pub const LOG_READERS_MAX: usize = 4;
 /// A quiet shard's entries that take up to 1/N of a segment are rewritten to free the oldest segment, instead of
 /// waiting for a snapshot.
-pub const LOG_REPLACE_PART: u64 = 16;
+pub const LOG_REWRITE_DIVISOR: u64 = 16;
 /// Most bytes of log entries in memory, over all shards, by default.
 pub const LOG_MEMORY_BYTES_DEFAULT: u64 = 192 << 20;
 
@@ -356,7 +342,7 @@ pub const FREED_BYTES_MAX: u64 = 4 << 20;
 pub const SNAPSHOTS_KEPT: usize = 2;
 
 /// Most requesters waiting for a snapshot of a shard.
-pub const SNAPSHOT_ASKERS_MAX: usize = 8;
+pub const SNAPSHOT_WAITERS_MAX: usize = 8;
 
 /// How long a node may take to reply to a bootstrap step.
 pub const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -373,11 +359,8 @@ pub const SIM_BACKLOG_MAX: usize = 256;
 
 /// Longest timeout that a request may set.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(30);
-/// Default timeout of a write.
 pub const WRITE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-/// Default timeout for planning and starting a change of the cluster's members.
 pub const CHANGE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(15);
-/// Default timeout of a read.
 pub const READ_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);
 
 const _: () = assert!(USERS_BYTES_MAX < TRANSACTION_BYTES_MAX);
@@ -385,26 +368,23 @@ const _: () = assert!(USERS_BYTES_MAX < TRANSACTION_BYTES_MAX);
 const _: () = assert!(ENTRY_BYTES_MAX + (USER_ITEMS_MAX + 2) * GRANT_BYTES_MAX < FRAME_BYTES_MAX);
 const _: () = assert!(KEY_BYTES_MAX + VALUE_BYTES_MAX < ENTRY_BYTES_MAX);
 const _: () = assert!(KEY_BYTES_MAX + VALUE_BYTES_MAX < TRANSACTION_BYTES_MAX);
-const _: () = assert!(2 * (TRANSACTION_FOUND_BYTES_MAX as usize) < FRAME_BYTES_MAX);
+const _: () = assert!(2 * (TRANSACTION_READ_BYTES_MAX as usize) < FRAME_BYTES_MAX);
 const _: () = assert!(APPEND_BYTES_MAX + ENTRY_BYTES_MAX < FRAME_BYTES_MAX);
 const _: () = assert!(APPEND_BYTES_MAX + ENTRY_BYTES_MAX < BATCH_BYTES_MAX);
-const _: () = assert!(PEER_SILENCE_MAX.as_millis() < APPEND_ANSWER_TIMEOUT.as_millis());
+const _: () = assert!(PEER_SILENCE_MAX.as_millis() < APPEND_RESPONSE_TIMEOUT.as_millis());
 const _: () = assert!(8 * BOOTS_KEPT_MAX + 5 * TEXT_BYTES_MAX < HANDSHAKE_BYTES_MAX);
 const _: () = assert!(CHUNK_BYTES < FRAME_BYTES_MAX);
 const _: () = assert!((CONNECTIONS_MAX as u64) < FILES_RESERVED);
 const _: () = assert!(6 * (KEY_BYTES_MAX + VALUE_BYTES_MAX) + 1_024 < IMPORT_LINE_BYTES_MAX);
 const _: () = assert!(2 * SCAN_PAGE_BYTES_MAX <= PAGE_BYTES_MAX);
-const _: () = assert!(
-    SCAN_PAGE_BYTES_MAX + VALUE_BYTES_MAX + 64 * PAGE_KEYS_MAX + KEY_BYTES_MAX < FRAME_BYTES_MAX
-);
+const _: () = assert!(SCAN_PAGE_BYTES_MAX + VALUE_BYTES_MAX + 64 * PAGE_KEYS_MAX + KEY_BYTES_MAX < FRAME_BYTES_MAX);
 const _: () = assert!(2 * TEXT_BYTES_MAX * NODES_MAX < ENTRY_BYTES_MAX / 2);
 const _: () = assert!(8 * NODES_MAX * (SHARDS_MAX as usize + 1) < ENTRY_BYTES_MAX / 2);
 const _: () = assert!((SHARDS_MAX as usize + 1) * (100 + 16 * NODES_MAX) < FRAME_BYTES_MAX);
 const _: () = assert!(2 * EXCHANGE_INTERVAL.as_millis() < PEER_SILENCE_MAX.as_millis());
 const _: () = assert!(2 * (BATCH_BYTES_MAX as u64) <= SEGMENT_BYTES_MIN);
-const _: () = assert!(TRANSFERS_MAX <= MOVES_KEPT_PER_SHARD);
+const _: () = assert!(TRANSFERS_MAX <= TRANSFERS_KEPT_PER_SHARD);
 const _: () = assert!(2 * EXCHANGE_INTERVAL.as_millis() < LEADER_STABLE_MIN.as_millis());
 const _: () = assert!(0 < EXPIRED_PER_ENTRY);
-const _: () =
-    assert!(BATCH_CALLS_MAX <= SCRIPT_WRITES_MAX && SCRIPT_WRITES_MAX <= u16::MAX as usize);
+const _: () = assert!(BATCH_CALLS_MAX <= SCRIPT_WRITES_MAX && SCRIPT_WRITES_MAX <= u16::MAX as usize);
 const _: () = assert!(CHUNK_BYTES < 128 << 10);

@@ -2,7 +2,7 @@
 
 /// Implements [`Encode`](super::Encode) and [`Decode`](super::Decode) for a type.
 ///
-/// Fields are encoded in the order listed. `field: format` uses a [`Format`](super::Format) in place
+/// Fields are encoded in the order listed. `field: format` uses a [`FieldFormat`](super::FieldFormat) in place
 /// of the encoding of the field's type. The string names the type in errors.
 ///
 /// ```text
@@ -28,13 +28,13 @@ macro_rules! layout {
     };
     (enum $type:ident as u8, $what:literal, $all:expr) => {
         impl $crate::Encode for $type {
-            fn put(&self, out: &mut impl $crate::Sink) {
-                out.raw(&[*self as u8]);
+            fn put(&self, out: &mut impl $crate::ByteSink) {
+                out.put_raw(&[*self as u8]);
             }
         }
 
         impl $crate::Decode for $type {
-            fn get(input: &mut impl $crate::Source) -> Result<Self, $crate::DecodeError> {
+            fn get(input: &mut impl $crate::ByteSource) -> Result<Self, $crate::DecodeError> {
                 let tag: u8 = input.read()?;
                 let found = $all.into_iter().find(|it| *it as u8 == tag);
                 found.ok_or($crate::DecodeError::UnknownTag { what: $what, tag })
@@ -50,7 +50,7 @@ macro_rules! layout {
         $crate::layout!(@impl $type, [$($owner)?],
             |value, out| match value {
                 $(This::$variant $({ $($field),+ })? $(($inner))? => {
-                    out.raw(&[$tag]);
+                    out.put_raw(&[$tag]);
                     $($($crate::layout!(@put out, $field $(, $format)?);)+)?
                     $($crate::layout!(@put out, $inner $(, $inner_format)?);)?
                 })+
@@ -71,7 +71,7 @@ macro_rules! layout {
 
             impl $crate::Encode for This {
                 #[inline]
-                fn put(&self, $out: &mut impl $crate::Sink) {
+                fn put(&self, $out: &mut impl $crate::ByteSink) {
                     let $value = self;
                     $put
                 }
@@ -79,7 +79,7 @@ macro_rules! layout {
 
             impl $crate::Decode for This {
                 #[inline]
-                fn get($input: &mut impl $crate::Source) -> Result<Self, $crate::DecodeError> {
+                fn get($input: &mut impl $crate::ByteSource) -> Result<Self, $crate::DecodeError> {
                     $get
                 }
             }
@@ -89,19 +89,19 @@ macro_rules! layout {
         const _: () = {
             type This = $type;
 
-            impl $crate::Format<This> for $owner {
-                fn put(&self, $value: &This, $out: &mut impl $crate::Sink) {
+            impl $crate::FieldFormat<This> for $owner {
+                fn put(&self, $value: &This, $out: &mut impl $crate::ByteSink) {
                     $put
                 }
 
-                fn get(&self, $input: &mut impl $crate::Source) -> Result<This, $crate::DecodeError> {
+                fn get(&self, $input: &mut impl $crate::ByteSource) -> Result<This, $crate::DecodeError> {
                     $get
                 }
             }
         };
     };
     (@put $out:ident, $value:expr) => { $crate::Encode::put($value, $out) };
-    (@put $out:ident, $value:expr, $format:expr) => { $crate::Format::put(&$format, $value, $out) };
+    (@put $out:ident, $value:expr, $format:expr) => { $crate::FieldFormat::put(&$format, $value, $out) };
     (@get $input:ident, $field:tt) => { $input.read()? };
-    (@get $input:ident, $field:tt, $format:expr) => { $crate::Format::get(&$format, $input)? };
+    (@get $input:ident, $field:tt, $format:expr) => { $crate::FieldFormat::get(&$format, $input)? };
 }

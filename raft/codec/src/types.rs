@@ -10,11 +10,10 @@ use bytes::Bytes;
 
 use crate::limits;
 
-/// A server process, for the life of its cluster. Ids start at 1 and are never reused.
+/// A server process, for the cluster's lifetime. Ids start at 1 and are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u32);
 
-/// A shard: one part of the key space, kept by one Raft group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShardId(pub u32);
 
@@ -24,7 +23,6 @@ pub struct ShardId(pub u32);
 /// keeps leftovers of the earlier one from being mistaken for it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupId {
-    /// The shard that the group keeps.
     pub shard: ShardId,
     /// Counts from 1.
     pub attempt: u32,
@@ -44,22 +42,18 @@ pub struct Slot(u16);
 /// What a replica is in its group. The numbers are on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Role {
-    /// It proposes.
+pub enum ReplicaRole {
     Leader = 0,
-    /// It follows, and votes.
     Follower = 1,
-    /// It asks for votes.
     Candidate = 2,
     /// It follows, and does not vote.
     Learner = 3,
-    /// It stopped.
     Halted = 4,
 }
 
 /// The version of a slot map. Grows with each change of ownership.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Epoch(pub u64);
+pub struct MapEpoch(pub u64);
 
 /// An operator's request, identified by the map version that started it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -89,17 +83,16 @@ pub struct DirectoryId(pub u128);
 
 /// The number of a start of a node on its data directory. Counts from 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Boot(pub u64);
+pub struct BootNumber(pub u64);
 
 /// The number of a batch in a node's log. Grows by one with each batch, for ever.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Sequence(pub u64);
+pub struct WalSequence(pub u64);
 
 /// A Raft term and the replica that leads in it. Two replicas may lead in one term number, so the
 /// number alone identifies nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Term {
-    /// The term number.
+pub struct LeaderTerm {
     pub number: u64,
     /// The replica that leads, or wants to.
     pub leader: ReplicaId,
@@ -108,8 +101,7 @@ pub struct Term {
 /// The position of an entry in a shard's log. Ordered by term, then index, as Raft orders logs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogPosition {
-    /// The term in which the entry was proposed.
-    pub term: Term,
+    pub term: LeaderTerm,
     /// Counts from 0, as openraft does: entry 0 is the first membership.
     pub index: u64,
 }
@@ -117,8 +109,7 @@ pub struct LogPosition {
 /// A replica's vote: the term it is in, and whether a majority has confirmed its leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Vote {
-    /// The term voted for.
-    pub term: Term,
+    pub term: LeaderTerm,
     /// Whether the leader of `term` was elected.
     pub committed: bool,
 }
@@ -131,38 +122,28 @@ pub struct Key(Bytes);
 #[derive(Clone, PartialEq, Eq)]
 pub struct Value(Bytes);
 
-/// Why bytes are not a valid key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// It has no bytes.
     #[error("the key is empty; a key has 1 to {} bytes", limits::KEY_BYTES_MAX)]
     Empty,
-    /// It has too many.
     #[error("the key has {bytes} bytes; a key has 1 to {} bytes", limits::KEY_BYTES_MAX)]
-    TooLong {
-        /// Its length.
-        bytes: usize,
-    },
+    TooLong { bytes: usize },
 }
 
-/// Why bytes are not a valid value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the value has {bytes} bytes; a value has at most {}", limits::VALUE_BYTES_MAX)]
 pub struct ValueTooLong {
-    /// Its length.
     pub bytes: usize,
 }
 
 /// A release without its patch number: what nodes must share to interoperate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Release {
-    /// The first number of its version.
+pub struct ReleaseVersion {
     pub major: u16,
-    /// The second.
     pub minor: u16,
 }
 
-impl Release {
+impl ReleaseVersion {
     /// The oldest release whose data and nodes later ones must support.
     pub const FIRST: Self = Self { major: 0, minor: 1 };
     /// The first that supports the operations of [`steadfast_state::commands`] in logs, and pub/sub channels.
@@ -173,20 +154,20 @@ impl Release {
     pub const LATEST: Self = Self::V0_3;
 
     /// Parses it from a version like `0.2.1`.
-    pub fn of(version: &str) -> Option<Self> {
+    pub fn parse(version: &str) -> Option<Self> {
         let mut numbers = version.split('.');
         let mut next = || numbers.next()?.parse().ok();
         Some(Self { major: next()?, minor: next()? })
     }
 }
 
-impl Default for Release {
+impl Default for ReleaseVersion {
     fn default() -> Self {
         Self::FIRST
     }
 }
 
-impl fmt::Display for Release {
+impl fmt::Display for ReleaseVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.major, self.minor)
     }
@@ -198,8 +179,7 @@ impl ShardId {
 }
 
 impl GroupId {
-    /// Returns the first bootstrap attempt of `shard`.
-    pub const fn first(shard: ShardId) -> Self {
+    pub const fn first_attempt(shard: ShardId) -> Self {
         Self { shard, attempt: 1 }
     }
 
@@ -208,7 +188,6 @@ impl GroupId {
         (self.shard.0 as u64) << 32 | self.attempt as u64
     }
 
-    /// Reads what [`GroupId::to_bits`] returned.
     #[expect(clippy::cast_possible_truncation, reason = "the two halves of 64 bits")]
     pub const fn from_bits(bits: u64) -> Self {
         Self { shard: ShardId((bits >> 32) as u32), attempt: bits as u32 }
@@ -222,11 +201,10 @@ impl ReplicaId {
     }
 
     /// Returns the replica that `node` has of the meta shard, from when it joins until it leaves.
-    pub const fn in_meta(node: NodeId) -> Self {
+    pub const fn in_meta_shard(node: NodeId) -> Self {
         Self::new(node, 1)
     }
 
-    /// Returns the node that the replica lives on.
     pub const fn node(self) -> NodeId {
         NodeId((self.0 >> 32) as u32)
     }
@@ -238,19 +216,16 @@ impl Slot {
 
     /// Returns the slot of `key`, as Redis Cluster computes it: CRC16/XMODEM of the key, or of the
     /// first non-empty `{tag}` in it, so that related keys can be kept together.
-    pub fn of(key: &Key) -> Self {
-        Self::of_bytes(key.as_bytes())
+    pub fn for_key(key: &Key) -> Self {
+        Self::for_key_bytes(key.as_bytes())
     }
 
-    /// Returns the slot of the key that has these bytes.
-    pub fn of_bytes(key: &[u8]) -> Self {
+    pub fn for_key_bytes(key: &[u8]) -> Self {
         // Sixteen bytes at a time: each replica hashes each key.
-        static CRC16: crc::Crc<u16, crc::Table<16>> =
-            crc::Crc::<u16, crc::Table<16>>::new(&crc::CRC_16_XMODEM);
+        static CRC16: crc::Crc<u16, crc::Table<16>> = crc::Crc::<u16, crc::Table<16>>::new(&crc::CRC_16_XMODEM);
         Self(CRC16.checksum(hash_tag(key)) % Self::COUNT)
     }
 
-    /// Returns the slot with this number, if there is one.
     pub fn new(number: u16) -> Option<Self> {
         (number < Self::COUNT).then_some(Self(number))
     }
@@ -272,12 +247,10 @@ fn hash_tag(key: &[u8]) -> &[u8] {
 }
 
 impl Key {
-    /// Returns the bytes of the key.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// Returns the key's own buffer.
     pub fn into_bytes(self) -> Bytes {
         self.0
     }
@@ -296,12 +269,10 @@ impl TryFrom<Bytes> for Key {
 }
 
 impl Value {
-    /// Returns the bytes of the value.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// Returns the value's own buffer.
     pub fn into_bytes(self) -> Bytes {
         self.0
     }
@@ -353,7 +324,7 @@ impl fmt::Display for Slot {
     }
 }
 
-impl fmt::Display for Epoch {
+impl fmt::Display for MapEpoch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0)
     }
@@ -389,20 +360,20 @@ impl fmt::Display for DirectoryId {
     }
 }
 
-impl fmt::Display for Boot {
+impl fmt::Display for BootNumber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0)
     }
 }
 
-impl fmt::Display for Sequence {
+impl fmt::Display for WalSequence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0)
     }
 }
 
 /// Prints `term.node`, as `Steadfast-Term` does: `5.2` is term 5 led by node 2.
-impl fmt::Display for Term {
+impl fmt::Display for LeaderTerm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.number, self.leader.node().0)
     }
@@ -431,11 +402,7 @@ impl fmt::Debug for Key {
 /// Shows short values whole and long ones by their length: a trace is no place for a megabyte.
 impl fmt::Debug for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0.len() <= 32 {
-            write!(f, "{}", self.0.escape_ascii())
-        } else {
-            write!(f, "({} bytes)", self.0.len())
-        }
+        if self.0.len() <= 32 { write!(f, "{}", self.0.escape_ascii()) } else { write!(f, "({} bytes)", self.0.len()) }
     }
 }
 
@@ -449,28 +416,28 @@ mod tests {
     }
 
     #[track_caller]
-    fn check_slot(text: &str, number: u16) {
-        assert_eq!(Slot::of(&key(text)).number(), number);
+    fn assert_slot(text: &str, number: u16) {
+        assert_eq!(Slot::for_key(&key(text)).number(), number);
     }
 
     #[test]
-    fn slots_are_those_of_redis_cluster() {
-        check_slot("123456789", 0x31c3 % Slot::COUNT);
-        check_slot("foo", 12182);
-        check_slot("{foo}.bar", 12182);
-        check_slot("bar", 5061);
+    fn slots_match_redis_cluster() {
+        assert_slot("123456789", 0x31c3 % Slot::COUNT);
+        assert_slot("foo", 12182);
+        assert_slot("{foo}.bar", 12182);
+        assert_slot("bar", 5061);
     }
 
     #[test]
     fn only_the_first_non_empty_tag_is_hashed() {
-        assert_eq!(Slot::of(&key("{user}.name")), Slot::of(&key("{user}.mail")));
-        assert_eq!(Slot::of(&key("a{user}b{x}")), Slot::of(&key("{user}")));
-        assert_ne!(Slot::of(&key("{}whole")), Slot::of(&key("{}other")));
-        assert_ne!(Slot::of(&key("{open.a")), Slot::of(&key("{open.b")));
+        assert_eq!(Slot::for_key(&key("{user}.name")), Slot::for_key(&key("{user}.mail")));
+        assert_eq!(Slot::for_key(&key("a{user}b{x}")), Slot::for_key(&key("{user}")));
+        assert_ne!(Slot::for_key(&key("{}whole")), Slot::for_key(&key("{}other")));
+        assert_ne!(Slot::for_key(&key("{open.a")), Slot::for_key(&key("{open.b")));
     }
 
     #[test]
-    fn keys_and_values_keep_their_bounds() {
+    fn key_and_value_sizes_are_limited() {
         assert_eq!(Key::try_from(Bytes::new()), Err(KeyError::Empty));
         let long = Bytes::from(vec![0; limits::KEY_BYTES_MAX + 1]);
         assert_eq!(Key::try_from(long.clone()), Err(KeyError::TooLong { bytes: long.len() }));
@@ -481,9 +448,9 @@ mod tests {
     }
 
     #[test]
-    fn ids_print_short_and_survive_their_bits() {
+    fn ids_display_compactly_and_round_trip_through_bits() {
         let replica = ReplicaId::new(NodeId(2), 1);
-        let position = LogPosition { term: Term { number: 5, leader: replica }, index: 7 };
+        let position = LogPosition { term: LeaderTerm { number: 5, leader: replica }, index: 7 };
         assert_eq!(position.to_string(), "7@5.2");
         assert_eq!(replica.to_string(), "n2/1");
         assert_eq!(replica.0, 2 << 32 | 1);

@@ -4,30 +4,30 @@ use std::rc::Rc;
 
 use mlua::{Lua, LuaString, Table, Value};
 
-use super::{Running, raised};
+use super::{ScriptRunState, error_with_location};
 
 /// Maximum table nesting: each level uses the thread's stack.
 const DEPTH_MAX: usize = 128;
 /// A sparse array may have this length, or twice its item count. Gaps are `null`.
-const SPARSE_PLACES: usize = 10;
+const SPARSE_ARRAY_LEN: usize = 10;
 /// Bytes of a string that are written between checks of the limits.
-const PIECE_BYTES: usize = 4 << 10;
+const LIMIT_CHECK_BYTES: usize = 4 << 10;
 
-pub(super) fn library(lua: &Lua, running: &Rc<Running>) -> mlua::Result<Table> {
+pub(super) fn create_cjson_library(lua: &Lua, running: &Rc<ScriptRunState>) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     let (writing, reading) = (Rc::clone(running), Rc::clone(running));
     let encode = move |lua: &Lua, value: Value| {
-        let mut writer = Writer { lua, running: &writing, out: Vec::new() };
-        writer.put(&value, 0)?;
+        let mut writer = JsonEncoder { lua, running: &writing, out: Vec::new() };
+        writer.put_value(&value, 0)?;
         lua.create_string(writer.out)
     };
     let decode = move |lua: &Lua, text: LuaString| {
         let text = text.as_bytes();
-        let mut reader = Reader { lua, running: &reading, text: &text, at: 0 };
-        let value = reader.value(0)?;
-        match reader.token() {
+        let mut reader = JsonParser { lua, running: &reading, text: &text, offset: 0 };
+        let value = reader.parse_value(0)?;
+        match reader.peek_token() {
             None => Ok(value),
-            Some(_) => Err(reader.unexpected("the end")),
+            Some(_) => Err(reader.unexpected_token("the end")),
         }
     };
     library.set("encode", lua.create_function(encode)?)?;
@@ -36,14 +36,14 @@ pub(super) fn library(lua: &Lua, running: &Rc<Running>) -> mlua::Result<Table> {
     Ok(library)
 }
 
-struct Writer<'a> {
+struct JsonEncoder<'a> {
     lua: &'a Lua,
-    running: &'a Running,
+    running: &'a ScriptRunState,
     out: Vec<u8>,
 }
 
-impl Writer<'_> {
-    fn put(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
+impl JsonEncoder<'_> {
+    fn put_value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
         // A shared table is written once per reference.
         self.running.check_limits(self.out.len())?;
         match value {
@@ -51,17 +51,17 @@ impl Writer<'_> {
             value if value.is_null() => self.out.extend(b"null"),
             Value::Boolean(flag) => self.out.extend(flag.to_string().bytes()),
             Value::Integer(_) | Value::Number(_) => self.put_number(value)?,
-            Value::String(text) => self.put_text(&text.as_bytes())?,
+            Value::String(text) => self.put_string(&text.as_bytes())?,
             Value::Table(_) if depth == DEPTH_MAX => {
                 let why = format!("Cannot serialise, excessive nesting ({})", depth + 1);
-                return Err(raised(self.lua, &why));
+                return Err(error_with_location(self.lua, &why));
             }
-            Value::Table(table) => match places(self.lua, table)? {
+            Value::Table(table) => match array_len(self.lua, table)? {
                 Some(places) => {
                     self.out.push(b'[');
                     for place in 1..=places {
                         self.put_comma(1 < place);
-                        self.put(&table.raw_get(place)?, depth + 1)?;
+                        self.put_value(&table.raw_get(place)?, depth + 1)?;
                     }
                     self.out.push(b']');
                 }
@@ -69,7 +69,7 @@ impl Writer<'_> {
             },
             other => {
                 let why = format!("Cannot serialise {}: type not supported", other.type_name());
-                return Err(raised(self.lua, &why));
+                return Err(error_with_location(self.lua, &why));
             }
         }
         Ok(())
@@ -81,7 +81,7 @@ impl Writer<'_> {
             let (name, value) = pair?;
             self.put_comma(0 < place);
             match &name {
-                Value::String(name) => self.put_text(&name.as_bytes())?,
+                Value::String(name) => self.put_string(&name.as_bytes())?,
                 Value::Integer(_) | Value::Number(_) => {
                     self.out.push(b'"');
                     self.put_number(&name)?;
@@ -89,11 +89,11 @@ impl Writer<'_> {
                 }
                 _ => {
                     let why = "Cannot serialise table: table key must be a number or string";
-                    return Err(raised(self.lua, why));
+                    return Err(error_with_location(self.lua, why));
                 }
             }
             self.out.push(b':');
-            self.put(&value, depth)?;
+            self.put_value(&value, depth)?;
         }
         self.out.push(b'}');
         Ok(())
@@ -105,19 +105,19 @@ impl Writer<'_> {
 
     /// Writes a number as Lua does: with 14 digits.
     fn put_number(&mut self, value: &Value) -> mlua::Result<()> {
-        if super::value::number(value).is_none_or(|number| !number.is_finite()) {
+        if super::value::as_number(value).is_none_or(|number| !number.is_finite()) {
             let why = "Cannot serialise number: must not be NaN or Inf";
-            return Err(raised(self.lua, why));
+            return Err(error_with_location(self.lua, why));
         }
         let text = self.lua.coerce_string(value.clone())?;
         self.out.extend(text.iter().flat_map(|text| text.as_bytes().to_vec()));
         Ok(())
     }
 
-    fn put_text(&mut self, text: &[u8]) -> mlua::Result<()> {
+    fn put_string(&mut self, text: &[u8]) -> mlua::Result<()> {
         self.out.push(b'"');
         // Escapes make a string up to six times as long.
-        for piece in text.chunks(PIECE_BYTES) {
+        for piece in text.chunks(LIMIT_CHECK_BYTES) {
             self.put_escaped(piece);
             self.running.check_limits(self.out.len())?;
         }
@@ -142,7 +142,7 @@ impl Writer<'_> {
 }
 
 /// Returns a table's length, if it is an array.
-fn places(lua: &Lua, table: &Table) -> mlua::Result<Option<usize>> {
+fn array_len(lua: &Lua, table: &Table) -> mlua::Result<Option<usize>> {
     let (mut items, mut places) = (0_usize, 0);
     for pair in table.pairs::<Value, Value>() {
         match pair?.0.as_usize() {
@@ -153,30 +153,30 @@ fn places(lua: &Lua, table: &Table) -> mlua::Result<Option<usize>> {
             _ => return Ok(None),
         }
     }
-    if SPARSE_PLACES.max(items.saturating_mul(2)) < places {
-        return Err(raised(lua, "Cannot serialise table: excessively sparse array"));
+    if SPARSE_ARRAY_LEN.max(items.saturating_mul(2)) < places {
+        return Err(error_with_location(lua, "Cannot serialise table: excessively sparse array"));
     }
     Ok((0 < items).then_some(places))
 }
 
-struct Reader<'a> {
+struct JsonParser<'a> {
     lua: &'a Lua,
-    running: &'a Running,
+    running: &'a ScriptRunState,
     text: &'a [u8],
-    at: usize,
+    offset: usize,
 }
 
-impl Reader<'_> {
+impl JsonParser<'_> {
     /// Peeks at the first byte of the next token.
-    fn token(&mut self) -> Option<u8> {
-        let rest = &self.text[self.at..];
+    fn peek_token(&mut self) -> Option<u8> {
+        let rest = &self.text[self.offset..];
         let spaces = rest.iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r'));
-        self.at += spaces.count();
-        self.text.get(self.at).copied()
+        self.offset += spaces.count();
+        self.text.get(self.offset).copied()
     }
 
-    fn unexpected(&mut self, wanted: &str) -> mlua::Error {
-        let found = match self.token() {
+    fn unexpected_token(&mut self, wanted: &str) -> mlua::Error {
+        let found = match self.peek_token() {
             None => "T_END",
             Some(b'{') => "T_OBJ_BEGIN",
             Some(b'}') => "T_OBJ_END",
@@ -188,115 +188,105 @@ impl Reader<'_> {
             Some(b'0'..=b'9' | b'-') => "T_NUMBER",
             Some(_) => "invalid token",
         };
-        raised(
-            self.lua,
-            &format!("Expected {wanted} but found {found} at character {}", self.at + 1),
-        )
+        error_with_location(self.lua, &format!("Expected {wanted} but found {found} at character {}", self.offset + 1))
     }
 
-    fn value(&mut self, depth: usize) -> mlua::Result<Value> {
+    fn parse_value(&mut self, depth: usize) -> mlua::Result<Value> {
         self.running.check_limits(0)?;
-        match self.token() {
+        match self.peek_token() {
             Some(b'{' | b'[') if depth == DEPTH_MAX => {
                 let why = format!("Found too many nested data structures ({})", depth + 1);
-                Err(raised(self.lua, &why))
+                Err(error_with_location(self.lua, &why))
             }
-            Some(b'{') => self.object(depth + 1),
-            Some(b'[') => self.array(depth + 1),
-            Some(b'"') => Ok(Value::String(self.lua.create_string(self.string()?)?)),
-            Some(b'0'..=b'9' | b'-') => self.number(),
+            Some(b'{') => self.parse_object(depth + 1),
+            Some(b'[') => self.parse_array(depth + 1),
+            Some(b'"') => Ok(Value::String(self.lua.create_string(self.parse_string()?)?)),
+            Some(b'0'..=b'9' | b'-') => self.parse_number(),
             _ => {
-                let words = [
-                    ("null", Value::NULL),
-                    ("true", Value::Boolean(true)),
-                    ("false", Value::Boolean(false)),
-                ];
+                let words = [("null", Value::NULL), ("true", Value::Boolean(true)), ("false", Value::Boolean(false))];
                 for (word, value) in words {
-                    if self.text[self.at..].starts_with(word.as_bytes()) {
-                        self.at += word.len();
+                    if self.text[self.offset..].starts_with(word.as_bytes()) {
+                        self.offset += word.len();
                         return Ok(value);
                     }
                 }
-                Err(self.unexpected("value"))
+                Err(self.unexpected_token("value"))
             }
         }
     }
 
-    fn array(&mut self, depth: usize) -> mlua::Result<Value> {
+    fn parse_array(&mut self, depth: usize) -> mlua::Result<Value> {
         let table = self.lua.create_table()?;
-        self.at += 1;
-        if self.token() == Some(b']') {
-            self.at += 1;
+        self.offset += 1;
+        if self.peek_token() == Some(b']') {
+            self.offset += 1;
             return Ok(Value::Table(table));
         }
         for place in 1.. {
-            table.raw_seti(place, self.value(depth)?)?;
-            match self.token() {
-                Some(b',') => self.at += 1,
+            table.raw_seti(place, self.parse_value(depth)?)?;
+            match self.peek_token() {
+                Some(b',') => self.offset += 1,
                 Some(b']') => break,
-                _ => return Err(self.unexpected("comma or array end")),
+                _ => return Err(self.unexpected_token("comma or array end")),
             }
         }
-        self.at += 1;
+        self.offset += 1;
         Ok(Value::Table(table))
     }
 
-    fn object(&mut self, depth: usize) -> mlua::Result<Value> {
+    fn parse_object(&mut self, depth: usize) -> mlua::Result<Value> {
         let table = self.lua.create_table()?;
-        self.at += 1;
-        if self.token() == Some(b'}') {
-            self.at += 1;
+        self.offset += 1;
+        if self.peek_token() == Some(b'}') {
+            self.offset += 1;
             return Ok(Value::Table(table));
         }
         loop {
-            if self.token() != Some(b'"') {
-                return Err(self.unexpected("object key string"));
+            if self.peek_token() != Some(b'"') {
+                return Err(self.unexpected_token("object key string"));
             }
-            let name = self.lua.create_string(self.string()?)?;
-            if self.token() != Some(b':') {
-                return Err(self.unexpected("colon"));
+            let name = self.lua.create_string(self.parse_string()?)?;
+            if self.peek_token() != Some(b':') {
+                return Err(self.unexpected_token("colon"));
             }
-            self.at += 1;
-            table.raw_set(name, self.value(depth)?)?;
-            match self.token() {
-                Some(b',') => self.at += 1,
+            self.offset += 1;
+            table.raw_set(name, self.parse_value(depth)?)?;
+            match self.peek_token() {
+                Some(b',') => self.offset += 1,
                 Some(b'}') => break,
-                _ => return Err(self.unexpected("comma or object end")),
+                _ => return Err(self.unexpected_token("comma or object end")),
             }
         }
-        self.at += 1;
+        self.offset += 1;
         Ok(Value::Table(table))
     }
 
-    fn number(&mut self) -> mlua::Result<Value> {
-        let rest = &self.text[self.at..];
+    fn parse_number(&mut self) -> mlua::Result<Value> {
+        let rest = &self.text[self.offset..];
         let is_part = |byte: &&u8| matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E');
-        let end = self.at + rest.iter().take_while(is_part).count();
-        let number =
-            str::from_utf8(&self.text[self.at..end]).ok().and_then(|text| text.parse().ok());
-        let Some(number) = number else { return Err(self.unexpected("value")) };
-        self.at = end;
+        let end = self.offset + rest.iter().take_while(is_part).count();
+        let number = str::from_utf8(&self.text[self.offset..end]).ok().and_then(|text| text.parse().ok());
+        let Some(number) = number else { return Err(self.unexpected_token("value")) };
+        self.offset = end;
         Ok(Value::Number(number))
     }
 
-    /// Reads a string that starts here.
-    fn string(&mut self) -> mlua::Result<Vec<u8>> {
+    fn parse_string(&mut self) -> mlua::Result<Vec<u8>> {
         let mut text = Vec::new();
-        self.at += 1;
+        self.offset += 1;
         loop {
-            let rest = &self.text[self.at..];
-            let plain =
-                rest.iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | 0..0x20)).count();
+            let rest = &self.text[self.offset..];
+            let plain = rest.iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | 0..0x20)).count();
             text.extend(&rest[..plain]);
-            self.at += plain;
+            self.offset += plain;
             match rest[plain..] {
                 [b'"', ..] => {
-                    self.at += 1;
+                    self.offset += 1;
                     return Ok(text);
                 }
                 [b'\\', b'u', ..] => {
                     let letter =
-                        self.escaped().ok_or_else(|| self.bad("invalid unicode escape code"))?;
+                        self.parse_unicode_escape().ok_or_else(|| self.syntax_error("invalid unicode escape code"))?;
                     text.extend(letter.encode_utf8(&mut [0; 4]).bytes());
                 }
                 [b'\\', escape, ..] => {
@@ -307,33 +297,33 @@ impl Reader<'_> {
                         b'n' => b'\n',
                         b'r' => b'\r',
                         b't' => b'\t',
-                        _ => return Err(self.bad("invalid escape code")),
+                        _ => return Err(self.syntax_error("invalid escape code")),
                     });
-                    self.at += 2;
+                    self.offset += 2;
                 }
-                _ => return Err(self.bad("unexpected end of string")),
+                _ => return Err(self.syntax_error("unexpected end of string")),
             }
         }
     }
 
-    fn bad(&self, what: &str) -> mlua::Error {
-        raised(self.lua, &format!("Expected value but found {what} at character {}", self.at + 1))
+    fn syntax_error(&self, what: &str) -> mlua::Error {
+        error_with_location(self.lua, &format!("Expected value but found {what} at character {}", self.offset + 1))
     }
 
     /// Reads `\u` and four digits, or a surrogate pair.
-    fn escaped(&mut self) -> Option<char> {
+    fn parse_unicode_escape(&mut self) -> Option<char> {
         let unit = |at: usize| {
             let digits = self.text.get(at..at + 6)?.strip_prefix(b"\\u")?;
             let are_digits = digits.iter().all(u8::is_ascii_hexdigit);
             are_digits.then(|| u32::from_str_radix(str::from_utf8(digits).ok()?, 16).ok())?
         };
-        let first = unit(self.at)?;
+        let first = unit(self.offset)?;
         if !(0xd800..0xdc00).contains(&first) {
-            self.at += 6;
+            self.offset += 6;
             return char::from_u32(first);
         }
-        let second = unit(self.at + 6).filter(|second| (0xdc00..0xe000).contains(second))?;
-        self.at += 12;
+        let second = unit(self.offset + 6).filter(|second| (0xdc00..0xe000).contains(second))?;
+        self.offset += 12;
         char::from_u32(0x1_0000 + ((first - 0xd800) << 10) + (second - 0xdc00))
     }
 }
@@ -344,20 +334,20 @@ mod tests {
 
     use steadfast_codec::limits::SCRIPT_MEMORY_BYTES_MAX;
 
-    use super::super::{Budget, Interpreter};
+    use super::super::{CpuTimeBudget, LuaInterpreter};
     use super::*;
 
     #[test]
     fn json_stops_within_a_string_at_the_memory_limit() {
-        let Interpreter { lua, running, .. } = &Interpreter::new().expect("Lua starts");
-        running.budget.set(Budget::new(Duration::from_secs(3_600)));
+        let LuaInterpreter { lua, running, .. } = &LuaInterpreter::new().expect("Lua starts");
+        running.budget.set(CpuTimeBudget::new(Duration::from_secs(3_600)));
         let text = Value::String(lua.create_string(vec![0_u8; 1 << 20]).expect("it fits"));
         let as_name = lua.create_table().expect("it fits");
         as_name.raw_set(text.clone(), true).expect("it fits");
         for value in [text, Value::Table(as_name)] {
-            let mut writer = Writer { lua, running, out: vec![0; SCRIPT_MEMORY_BYTES_MAX - 100] };
-            assert!(matches!(writer.put(&value, 0), Err(mlua::Error::MemoryError(_))));
-            assert!(writer.out.len() < SCRIPT_MEMORY_BYTES_MAX + 6 * PIECE_BYTES);
+            let mut writer = JsonEncoder { lua, running, out: vec![0; SCRIPT_MEMORY_BYTES_MAX - 100] };
+            assert!(matches!(writer.put_value(&value, 0), Err(mlua::Error::MemoryError(_))));
+            assert!(writer.out.len() < SCRIPT_MEMORY_BYTES_MAX + 6 * LIMIT_CHECK_BYTES);
         }
     }
 }

@@ -6,29 +6,28 @@
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::Value;
-use steadfast_state::commands::script::{Script, Stage};
-use steadfast_state::entry::access::Rights;
-use steadfast_state::entry::call::Output;
-use steadfast_state::entry::library::{Function, Library};
+use steadfast_state::commands::script::{ScriptInvocation, ScriptStage};
+use steadfast_state::entry::access::UserRights;
+use steadfast_state::entry::call::CallReply;
+use steadfast_state::entry::library::{FunctionLibrary, LibraryFunction};
 use steadfast_state::entry::request::BatchOptions;
 use steadfast_state::failure::Failure;
 use steadfast_state::keyspace::Keyspace;
 
 /// Collects what the code after it registers.
-const BEFORE: &str = "local _registered = {} \
+const REGISTER_PRELUDE: &str = "local _registered = {} \
     rawset(redis, 'register_function', function(it, callback) \
         if type(it) ~= 'table' then it = { function_name = it, callback = callback } end \
         if type(it.callback) ~= 'function' then error('redis.register_function wants a callback', 2) end \
         _registered[#_registered + 1] = it \
     end); (function()";
-const LIST: &str = "local all = {} for at, it in ipairs(_registered) do \
+const LIST_FUNCTIONS: &str = "local all = {} for at, it in ipairs(_registered) do \
     all[at] = { it.function_name or '', it.description or '', unpack(it.flags or {}) } end return all";
-const FLAGS: [&str; 5] =
-    ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
+const FLAGS: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
 /// Runs a library's code without any data, and returns its name and what it registers.
-pub fn load(code: &Bytes) -> Result<(String, Library), Failure> {
-    let (first_line, body) = split(code);
+pub fn load_library(code: &Bytes) -> Result<(String, FunctionLibrary), Failure> {
+    let (first_line, body) = split_first_line(code);
     let first_line = String::from_utf8_lossy(first_line);
     let name = match first_line.split_whitespace().collect::<Vec<_>>()[..] {
         [engine, ref rest @ ..] if engine.eq_ignore_ascii_case("#!lua") => match rest {
@@ -40,60 +39,50 @@ pub fn load(code: &Bytes) -> Result<(String, Library), Failure> {
         _ => Err("Missing library metadata"),
     }?;
     check_name("Library", name)?;
-    super::check(body)?;
-    let text = &around(code, LIST);
-    let script =
-        Script { text, is_hash: false, only_reads: true, keys: &[], args: &[], operation: None };
-    let no_rights = BatchOptions { script_rights: Some(Rights::default()), ..Default::default() };
-    let (listed, _) = super::run(&script, Stage::new(Keyspace::default(), &no_rights));
-    let Output::List(listed) = listed? else { return Err("No functions registered".into()) };
+    super::check_syntax(body)?;
+    let text = &wrap_library_code(code, LIST_FUNCTIONS);
+    let script = ScriptInvocation { text, is_hash: false, is_read_only: true, keys: &[], args: &[], operation: None };
+    let no_rights = BatchOptions { script_rights: Some(UserRights::default()), ..Default::default() };
+    let (listed, _) = super::run_script(&script, ScriptStage::new(Keyspace::default(), &no_rights));
+    let CallReply::List(listed) = listed? else { return Err("No functions registered".into()) };
     if listed.is_empty() || limits::LIBRARY_FUNCTIONS_MAX < listed.len() {
-        return Err(if listed.is_empty() {
-            "No functions registered"
-        } else {
-            "Too many functions registered"
-        }
-        .into());
+        return Err(if listed.is_empty() { "No functions registered" } else { "Too many functions registered" }.into());
     }
-    let functions: Vec<_> = listed.iter().map(function).collect::<Result<_, _>>()?;
-    let is_repeated = |at: usize| {
-        functions[..at].iter().any(|it| it.name.eq_ignore_ascii_case(&functions[at].name))
-    };
+    let functions: Vec<_> = listed.iter().map(parse_function).collect::<Result<_, _>>()?;
+    let is_repeated = |at: usize| functions[..at].iter().any(|it| it.name.eq_ignore_ascii_case(&functions[at].name));
     if (0..functions.len()).any(is_repeated) {
         return Err("Function already exists in the library".into());
     }
     let code = Value::try_from(Bytes::copy_from_slice(code)).or(Err("the library is too long"))?;
-    Ok((name.to_owned(), Library { code, functions }))
+    Ok((name.to_owned(), FunctionLibrary { code, functions }))
 }
 
 /// Returns the script that calls a function.
-pub fn caller(library: &Library, function: &Function) -> Bytes {
+pub fn build_call_script(library: &FunctionLibrary, function: &LibraryFunction) -> Bytes {
     let call = format!(
         "for _, it in ipairs(_registered) do if it.function_name == '{}' then return it.callback(KEYS, ARGV) end end \
          error('the library did not register this function again', 0)",
         function.name
     );
-    around(library.code.as_bytes(), &call)
+    wrap_library_code(library.code.as_bytes(), &call)
 }
 
-fn around(code: &[u8], then: &str) -> Bytes {
-    [BEFORE.as_bytes(), split(code).1, b"\nend)() ", then.as_bytes()].concat().into()
+fn wrap_library_code(code: &[u8], then: &str) -> Bytes {
+    [REGISTER_PRELUDE.as_bytes(), split_first_line(code).1, b"\nend)() ", then.as_bytes()].concat().into()
 }
 
 /// Returns the first line, and the rest from its line break on.
-fn split(code: &[u8]) -> (&[u8], &[u8]) {
+fn split_first_line(code: &[u8]) -> (&[u8], &[u8]) {
     code.split_at(code.iter().position(|byte| *byte == b'\n').unwrap_or(code.len()))
 }
 
-fn function(listed: &Output) -> Result<Function, Failure> {
-    let text = |part: &Output| match part {
-        Output::Bytes(it) if it.len() <= limits::TEXT_BYTES_MAX => {
-            String::from_utf8(it.to_vec()).ok()
-        }
+fn parse_function(listed: &CallReply) -> Result<LibraryFunction, Failure> {
+    let text = |part: &CallReply| match part {
+        CallReply::Bytes(it) if it.len() <= limits::TEXT_BYTES_MAX => String::from_utf8(it.to_vec()).ok(),
         _ => None,
     };
     let texts: Option<Vec<_>> = match listed {
-        Output::List(parts) => parts.iter().map(text).collect(),
+        CallReply::List(parts) => parts.iter().map(text).collect(),
         _ => None,
     };
     let Some([name, description, flags @ ..]) = texts.as_deref() else {
@@ -103,7 +92,7 @@ fn function(listed: &Output) -> Result<Function, Failure> {
     if FLAGS.len() < flags.len() || !flags.iter().all(|flag| FLAGS.contains(&flag.as_str())) {
         return Err("unknown flag given".into());
     }
-    Ok(Function { name: name.clone(), description: description.clone(), flags: flags.to_vec() })
+    Ok(LibraryFunction { name: name.clone(), description: description.clone(), flags: flags.to_vec() })
 }
 
 /// Names are interpolated into scripts, so they must contain nothing that Lua reads as code.
@@ -112,6 +101,8 @@ fn check_name(of: &str, name: &str) -> Result<(), Failure> {
     if is_plain && (1..=limits::TEXT_BYTES_MAX).contains(&name.len()) {
         return Ok(());
     }
-    Err(format!("{of} names can only contain letters, numbers, or underscores(_) and must be at least one character long"
-    ).into())
+    Err(format!(
+        "{of} names can only contain letters, numbers, or underscores(_) and must be at least one character long"
+    )
+    .into())
 }

@@ -7,43 +7,43 @@ use std::rc::Rc;
 
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
-use super::{Running, raised};
+use super::{ScriptRunState, error_with_location};
 
 const CAPTURES_MAX: usize = 32;
 /// Maximum recursion depth, as in later versions of Lua.
 const DEPTH_MAX: usize = 200;
 /// Steps between clock checks.
-const STEPS: usize = 10_000;
+const STEPS_PER_CHECK: usize = 10_000;
 /// A pattern without any of these is a plain text.
-const SPECIAL: &[u8] = b"^$*+?.([%-";
+const SPECIAL_CHARS: &[u8] = b"^$*+?.([%-";
 
 /// Adds the natives from which the prelude builds the `string` functions.
-pub(super) fn add_to(native: &Table, lua: &Lua, running: &Rc<Running>) -> mlua::Result<()> {
+pub(super) fn register_pattern_natives(native: &Table, lua: &Lua, running: &Rc<ScriptRunState>) -> mlua::Result<()> {
     for (name, is_find) in [("find", true), ("match", false)] {
         let running = Rc::clone(running);
-        type Words = (LuaString, LuaString, Option<i64>, Option<bool>);
-        let find = move |lua: &Lua, (text, pattern, from, is_plain): Words| {
+        type FindArgs = (LuaString, LuaString, Option<i64>, Option<bool>);
+        let find = move |lua: &Lua, (text, pattern, from, is_plain): FindArgs| {
             let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
-            let from = start(from.unwrap_or(1), text.len());
-            let has_special = c_text(&pattern).iter().any(|byte| SPECIAL.contains(byte));
+            let from = start_offset(from.unwrap_or(1), text.len());
+            let has_special = truncate_at_nul(&pattern).iter().any(|byte| SPECIAL_CHARS.contains(byte));
             if is_find && (is_plain == Some(true) || !has_special) {
                 let found = memchr::memmem::find(&text[from..], &pattern);
                 return Ok(match found {
-                    Some(at) => place(from + at, from + at + pattern.len()),
+                    Some(at) => to_lua_positions(from + at, from + at + pattern.len()),
                     None => [Value::Nil].into_iter().collect(),
                 });
             }
             let anchored = pattern.strip_prefix(b"^");
-            let mut matcher = Matcher::new(lua, &running, &text, anchored.unwrap_or(&pattern));
-            let Some((first, end)) = matcher.seek(from, anchored.is_some())? else {
+            let mut matcher = LuaPatternMatcher::new(lua, &running, &text, anchored.unwrap_or(&pattern));
+            let Some((first, end)) = matcher.find_first(from, anchored.is_some())? else {
                 return Ok([Value::Nil].into_iter().collect());
             };
             if !is_find {
-                return matcher.captured(first, end);
+                return matcher.capture_values(first, end);
             }
-            let mut found = place(first, end);
+            let mut found = to_lua_positions(first, end);
             if !matcher.captures.is_empty() {
-                found.extend(matcher.captured(first, end)?);
+                found.extend(matcher.capture_values(first, end)?);
             }
             Ok(found)
         };
@@ -51,80 +51,75 @@ pub(super) fn add_to(native: &Table, lua: &Lua, running: &Rc<Running>) -> mlua::
     }
     let running = Rc::clone(running);
     // The next match and its captures: the whole match, if the pattern has none.
-    let seek =
-        move |lua: &Lua,
-              (text, pattern, from, is_anchored): (LuaString, LuaString, usize, bool)| {
-            let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
-            if text.len() < from - 1 {
-                return Ok(MultiValue::new());
-            }
-            let mut matcher = Matcher::new(lua, &running, &text, &pattern);
-            let Some((first, end)) = matcher.seek(from - 1, is_anchored)? else {
-                return Ok(MultiValue::new());
-            };
-            let mut found = place(first, end);
-            found.extend(matcher.captured(first, end)?);
-            Ok(found)
+    let seek = move |lua: &Lua, (text, pattern, from, is_anchored): (LuaString, LuaString, usize, bool)| {
+        let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+        if text.len() < from - 1 {
+            return Ok(MultiValue::new());
+        }
+        let mut matcher = LuaPatternMatcher::new(lua, &running, &text, &pattern);
+        let Some((first, end)) = matcher.find_first(from - 1, is_anchored)? else {
+            return Ok(MultiValue::new());
         };
+        let mut found = to_lua_positions(first, end);
+        found.extend(matcher.capture_values(first, end)?);
+        Ok(found)
+    };
     native.set("seek", lua.create_function(seek)?)
 }
 
 /// Returns the start offset: positions count from 1, or from the end if negative.
-fn start(from: i64, len: usize) -> usize {
+fn start_offset(from: i64, len: usize) -> usize {
     let len = i64::try_from(len).unwrap_or(i64::MAX);
     let from = if from < 0 { from.saturating_add(len) } else { from - 1 };
     usize::try_from(from.clamp(0, len)).unwrap_or(0)
 }
 
-/// Returns a range as Lua positions.
-fn place(first: usize, end: usize) -> MultiValue {
+fn to_lua_positions(first: usize, end: usize) -> MultiValue {
     [first + 1, end].map(|it| Value::Number(it as f64)).into_iter().collect()
 }
 
 /// Returns a text up to its first 0, where patterns end.
-fn c_text(text: &[u8]) -> &[u8] {
+fn truncate_at_nul(text: &[u8]) -> &[u8] {
     text.split(|byte| *byte == 0).next().unwrap_or_default()
 }
 
-/// A part of the text that the pattern captures.
 #[derive(Clone, Copy, Debug)]
-struct Capture {
+struct PatternCapture {
     first: usize,
-    end: End,
+    end: CaptureEnd,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum End {
+enum CaptureEnd {
     Open,
     At(usize),
-    /// A position capture.
-    None,
+    Position,
 }
 
-struct Matcher<'a> {
+struct LuaPatternMatcher<'a> {
     lua: &'a Lua,
-    running: &'a Running,
+    running: &'a ScriptRunState,
     text: &'a [u8],
     pattern: &'a [u8],
-    captures: Vec<Capture>,
+    captures: Vec<PatternCapture>,
     depth: usize,
     steps: usize,
 }
 
 /// Where a match ends, if there is one.
-type Matched = mlua::Result<Option<usize>>;
+type MatchResult = mlua::Result<Option<usize>>;
 
-impl<'a> Matcher<'a> {
-    fn new(lua: &'a Lua, running: &'a Running, text: &'a [u8], pattern: &'a [u8]) -> Self {
-        let (captures, pattern) = (Vec::new(), c_text(pattern));
+impl<'a> LuaPatternMatcher<'a> {
+    fn new(lua: &'a Lua, running: &'a ScriptRunState, text: &'a [u8], pattern: &'a [u8]) -> Self {
+        let (captures, pattern) = (Vec::new(), truncate_at_nul(pattern));
         Self { lua, running, text, pattern, captures, depth: 0, steps: 0 }
     }
 
     /// Returns where the first match begins and ends.
-    fn seek(&mut self, from: usize, is_anchored: bool) -> mlua::Result<Option<(usize, usize)>> {
+    fn find_first(&mut self, from: usize, is_anchored: bool) -> mlua::Result<Option<(usize, usize)>> {
         for first in from..=self.text.len() {
             self.captures.clear();
-            if let Some(end) = self.attempt(first, 0)? {
+            if let Some(end) = self.try_match(first, 0)? {
                 return Ok(Some((first, end)));
             }
             if is_anchored {
@@ -135,32 +130,32 @@ impl<'a> Matcher<'a> {
     }
 
     /// Returns the captures: the whole match, if the pattern has none.
-    fn captured(&self, first: usize, end: usize) -> mlua::Result<MultiValue> {
+    fn capture_values(&self, first: usize, end: usize) -> mlua::Result<MultiValue> {
         let part = |first, end| Ok(Value::String(self.lua.create_string(&self.text[first..end])?));
         if self.captures.is_empty() {
             return Ok([part(first, end)?].into_iter().collect());
         }
         let captures = self.captures.iter().map(|capture| match capture.end {
-            End::At(end) => part(capture.first, end),
-            End::None => Ok(Value::Number((capture.first + 1) as f64)),
-            End::Open => Err(self.bad("unfinished capture")),
+            CaptureEnd::At(end) => part(capture.first, end),
+            CaptureEnd::Position => Ok(Value::Number((capture.first + 1) as f64)),
+            CaptureEnd::Open => Err(self.pattern_error("unfinished capture")),
         });
         captures.collect()
     }
 
-    fn bad(&self, why: &str) -> mlua::Error {
-        raised(self.lua, why)
+    fn pattern_error(&self, why: &str) -> mlua::Error {
+        error_with_location(self.lua, why)
     }
 
     /// Returns a byte of the pattern; 0 is its end.
-    fn at(&self, place: usize) -> u8 {
+    fn pattern_byte(&self, place: usize) -> u8 {
         self.pattern.get(place).copied().unwrap_or(0)
     }
 
     /// Counts steps against the script's time limit.
-    fn walk(&mut self, steps: usize) -> mlua::Result<()> {
+    fn charge_steps(&mut self, steps: usize) -> mlua::Result<()> {
         self.steps += steps;
-        if self.steps < STEPS {
+        if self.steps < STEPS_PER_CHECK {
             return Ok(());
         }
         self.steps = 0;
@@ -168,58 +163,58 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches the text from `s` on with the pattern from `p` on.
-    fn attempt(&mut self, s: usize, p: usize) -> Matched {
+    fn try_match(&mut self, s: usize, p: usize) -> MatchResult {
         if self.depth == DEPTH_MAX {
-            return Err(self.bad("pattern too complex"));
+            return Err(self.pattern_error("pattern too complex"));
         }
         self.depth += 1;
-        let end = self.follow(s, p);
+        let end = self.match_items(s, p);
         self.depth -= 1;
         end
     }
 
-    fn follow(&mut self, mut s: usize, mut p: usize) -> Matched {
+    fn match_items(&mut self, mut s: usize, mut p: usize) -> MatchResult {
         loop {
-            self.walk(1)?;
-            match (self.at(p), self.at(p + 1)) {
+            self.charge_steps(1)?;
+            match (self.pattern_byte(p), self.pattern_byte(p + 1)) {
                 (0, _) => return Ok(Some(s)),
-                (b'(', b')') => return self.open(s, p + 2, End::None),
-                (b'(', _) => return self.open(s, p + 1, End::Open),
-                (b')', _) => return self.close(s, p + 1),
+                (b'(', b')') => return self.open_capture(s, p + 2, CaptureEnd::Position),
+                (b'(', _) => return self.open_capture(s, p + 1, CaptureEnd::Open),
+                (b')', _) => return self.close_capture(s, p + 1),
                 (b'$', 0) => return Ok((s == self.text.len()).then_some(s)),
                 (b'%', b'b') => {
-                    let Some(end) = self.balanced(s, p + 2)? else { return Ok(None) };
+                    let Some(end) = self.match_balanced(s, p + 2)? else { return Ok(None) };
                     (s, p) = (end, p + 4);
                 }
                 (b'%', b'f') => {
-                    if self.at(p + 2) != b'[' {
-                        return Err(self.bad("missing '[' after '%f' in pattern"));
+                    if self.pattern_byte(p + 2) != b'[' {
+                        return Err(self.pattern_error("missing '[' after '%f' in pattern"));
                     }
                     let end = self.item_end(p + 2)?;
                     let before = s.checked_sub(1).map_or(0, |before| self.text[before]);
                     let after = self.text.get(s).copied().unwrap_or(0);
-                    if self.in_set(before, p + 2, end) || !self.in_set(after, p + 2, end) {
+                    if self.is_in_set(before, p + 2, end) || !self.is_in_set(after, p + 2, end) {
                         return Ok(None);
                     }
                     p = end;
                 }
                 (b'%', digit @ b'0'..=b'9') => {
-                    let Some(end) = self.same(s, digit)? else { return Ok(None) };
+                    let Some(end) = self.match_back_reference(s, digit)? else { return Ok(None) };
                     (s, p) = (end, p + 2);
                 }
                 _ => {
                     let end = self.item_end(p)?;
-                    let fits = self.fits(s, p, end);
-                    match self.at(end) {
+                    let fits = self.matches_item(s, p, end);
+                    match self.pattern_byte(end) {
                         b'?' => {
-                            if fits && let Some(matched) = self.attempt(s + 1, end + 1)? {
+                            if fits && let Some(matched) = self.try_match(s + 1, end + 1)? {
                                 return Ok(Some(matched));
                             }
                             p = end + 1;
                         }
-                        b'*' => return self.most(s, p, end),
-                        b'+' if fits => return self.most(s + 1, p, end),
-                        b'-' => return self.least(s, p, end),
+                        b'*' => return self.match_greedy(s, p, end),
+                        b'+' if fits => return self.match_greedy(s + 1, p, end),
+                        b'-' => return self.match_lazy(s, p, end),
                         b'+' => return Ok(None),
                         _ if fits => (s, p) = (s + 1, end),
                         _ => return Ok(None),
@@ -229,77 +224,74 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Repeats an item greedily, then backtracks.
-    fn most(&mut self, s: usize, p: usize, end: usize) -> Matched {
+    fn match_greedy(&mut self, s: usize, p: usize, end: usize) -> MatchResult {
         let mut last = s;
-        while self.fits(last, p, end) {
+        while self.matches_item(last, p, end) {
             last += 1;
         }
-        self.walk(last - s)?;
+        self.charge_steps(last - s)?;
         for from in (s..=last).rev() {
-            if let Some(matched) = self.attempt(from, end + 1)? {
+            if let Some(matched) = self.try_match(from, end + 1)? {
                 return Ok(Some(matched));
             }
         }
         Ok(None)
     }
 
-    /// Repeats an item lazily.
-    fn least(&mut self, mut s: usize, p: usize, end: usize) -> Matched {
+    fn match_lazy(&mut self, mut s: usize, p: usize, end: usize) -> MatchResult {
         loop {
-            if let Some(matched) = self.attempt(s, end + 1)? {
+            if let Some(matched) = self.try_match(s, end + 1)? {
                 return Ok(Some(matched));
             }
-            if !self.fits(s, p, end) {
+            if !self.matches_item(s, p, end) {
                 return Ok(None);
             }
             s += 1;
         }
     }
 
-    fn open(&mut self, s: usize, p: usize, end: End) -> Matched {
+    fn open_capture(&mut self, s: usize, p: usize, end: CaptureEnd) -> MatchResult {
         if self.captures.len() == CAPTURES_MAX {
-            return Err(self.bad("too many captures"));
+            return Err(self.pattern_error("too many captures"));
         }
-        self.captures.push(Capture { first: s, end });
-        let matched = self.attempt(s, p)?;
+        self.captures.push(PatternCapture { first: s, end });
+        let matched = self.try_match(s, p)?;
         if matched.is_none() {
             self.captures.pop();
         }
         Ok(matched)
     }
 
-    fn close(&mut self, s: usize, p: usize) -> Matched {
-        let open = self.captures.iter().rposition(|capture| matches!(capture.end, End::Open));
-        let open = open.ok_or_else(|| self.bad("invalid pattern capture"))?;
-        self.captures[open].end = End::At(s);
-        let matched = self.attempt(s, p)?;
+    fn close_capture(&mut self, s: usize, p: usize) -> MatchResult {
+        let open = self.captures.iter().rposition(|capture| matches!(capture.end, CaptureEnd::Open));
+        let open = open.ok_or_else(|| self.pattern_error("invalid pattern capture"))?;
+        self.captures[open].end = CaptureEnd::At(s);
+        let matched = self.try_match(s, p)?;
         if matched.is_none() {
-            self.captures[open].end = End::Open;
+            self.captures[open].end = CaptureEnd::Open;
         }
         Ok(matched)
     }
 
-    /// Matches a back-reference.
-    fn same(&mut self, s: usize, digit: u8) -> Matched {
+    fn match_back_reference(&mut self, s: usize, digit: u8) -> MatchResult {
         let capture = digit.checked_sub(b'1').and_then(|it| self.captures.get(usize::from(it)));
         let (first, end) = match capture.copied() {
-            Some(Capture { first, end: End::At(end) }) => (first, end),
-            Some(Capture { end: End::None, .. }) => return Ok(None),
-            Some(Capture { end: End::Open, .. }) | None => {
-                return Err(self.bad("invalid capture index"));
+            Some(PatternCapture { first, end: CaptureEnd::At(end) }) => (first, end),
+            Some(PatternCapture { end: CaptureEnd::Position, .. }) => return Ok(None),
+            Some(PatternCapture { end: CaptureEnd::Open, .. }) | None => {
+                return Err(self.pattern_error("invalid capture index"));
             }
         };
-        self.walk(end - first)?;
+        self.charge_steps(end - first)?;
         let is_same = self.text[s..].starts_with(&self.text[first..end]);
         Ok(is_same.then_some(s + end - first))
     }
 
     /// Matches from one bracket to the one that closes it.
-    fn balanced(&mut self, s: usize, p: usize) -> Matched {
-        let (opens, closes) = (self.at(p), self.at(p + 1));
+    fn match_balanced(&mut self, s: usize, p: usize) -> MatchResult {
+        let (opens, closes) = (self.pattern_byte(p), self.pattern_byte(p + 1));
         if opens == 0 || closes == 0 {
-            return Err(self.bad("unbalanced pattern"));
+            return Err(self.pattern_error("unbalanced pattern"));
         }
         if self.text.get(s) != Some(&opens) {
             return Ok(None);
@@ -309,32 +301,32 @@ impl<'a> Matcher<'a> {
             if *byte == closes {
                 depth -= 1;
                 if depth == 0 {
-                    self.walk(at - s)?;
+                    self.charge_steps(at - s)?;
                     return Ok(Some(at + 1));
                 }
             } else if *byte == opens {
                 depth += 1;
             }
         }
-        self.walk(self.text.len() - s)?;
+        self.charge_steps(self.text.len() - s)?;
         Ok(None)
     }
 
     /// Returns the end of the pattern item that starts at `p`.
     fn item_end(&self, p: usize) -> mlua::Result<usize> {
-        match (self.at(p), self.at(p + 1)) {
-            (b'%', 0) => Err(self.bad("malformed pattern (ends with '%')")),
+        match (self.pattern_byte(p), self.pattern_byte(p + 1)) {
+            (b'%', 0) => Err(self.pattern_error("malformed pattern (ends with '%')")),
             (b'%', _) => Ok(p + 2),
             (b'[', next) => {
                 let mut at = p + 1 + usize::from(next == b'^');
                 loop {
                     // A leading bracket is a member of the set.
-                    at += match (self.at(at), self.at(at + 1)) {
-                        (0, _) => return Err(self.bad("malformed pattern (missing ']')")),
+                    at += match (self.pattern_byte(at), self.pattern_byte(at + 1)) {
+                        (0, _) => return Err(self.pattern_error("malformed pattern (missing ']')")),
                         (b'%', 1..) => 2,
                         _ => 1,
                     };
-                    if self.at(at) == b']' {
+                    if self.pattern_byte(at) == b']' {
                         return Ok(at + 1);
                     }
                 }
@@ -344,23 +336,22 @@ impl<'a> Matcher<'a> {
     }
 
     /// Whether there is a byte at `s` that an item matches.
-    fn fits(&self, s: usize, p: usize, end: usize) -> bool {
-        self.text.get(s).is_some_and(|byte| match self.at(p) {
+    fn matches_item(&self, s: usize, p: usize, end: usize) -> bool {
+        self.text.get(s).is_some_and(|byte| match self.pattern_byte(p) {
             b'.' => true,
-            b'%' => in_class(*byte, self.at(p + 1)),
-            b'[' => self.in_set(*byte, p, end),
+            b'%' => is_in_class(*byte, self.pattern_byte(p + 1)),
+            b'[' => self.is_in_set(*byte, p, end),
             wanted => *byte == wanted,
         })
     }
 
     /// Whether a byte is in the set that lies between `p` and `end`.
-    fn in_set(&self, byte: u8, p: usize, end: usize) -> bool {
-        let (is_listed, mut at) =
-            if self.at(p + 1) == b'^' { (false, p + 2) } else { (true, p + 1) };
+    fn is_in_set(&self, byte: u8, p: usize, end: usize) -> bool {
+        let (is_listed, mut at) = if self.pattern_byte(p + 1) == b'^' { (false, p + 2) } else { (true, p + 1) };
         while at < end - 1 {
-            let (fits, len) = match (self.at(at), self.at(at + 1)) {
-                (b'%', class) => (in_class(byte, class), 2),
-                (first, b'-') if at + 2 < end - 1 => ((first..=self.at(at + 2)).contains(&byte), 3),
+            let (fits, len) = match (self.pattern_byte(at), self.pattern_byte(at + 1)) {
+                (b'%', class) => (is_in_class(byte, class), 2),
+                (first, b'-') if at + 2 < end - 1 => ((first..=self.pattern_byte(at + 2)).contains(&byte), 3),
                 (wanted, _) => (byte == wanted, 1),
             };
             if fits {
@@ -372,7 +363,7 @@ impl<'a> Matcher<'a> {
     }
 }
 
-fn in_class(byte: u8, class: u8) -> bool {
+fn is_in_class(byte: u8, class: u8) -> bool {
     let is_in = match class.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),
         b'c' => byte.is_ascii_control(),

@@ -1,115 +1,91 @@
 use proptest::prelude::*;
-use steadfast_codec::types::{Epoch, LogTime, Slot};
-use steadfast_state::commands::Operation;
-use steadfast_state::entry::call::{Call, Published, ScriptTime};
+use steadfast_codec::types::{LogTime, MapEpoch, Slot};
+use steadfast_state::commands::CommandSpec;
+use steadfast_state::entry::call::{RedisCall, ScriptPublishedMessage, ScriptTimeLimit};
 use steadfast_state::entry::reply::CommandResult;
 use steadfast_state::entry::request::{BatchOptions, WriteRequest};
-use steadfast_state::entry::{Command, Entry};
-use steadfast_state::machine::State;
+use steadfast_state::entry::{CommandEntry, LogCommand};
+use steadfast_state::machine::ShardStateMachine;
 
 use super::*;
 
-/// Returns a state that owns all slots.
-fn state() -> State {
+fn state_with_all_slots() -> ShardStateMachine {
     let all = [0, Slot::COUNT - 1].map(|number| Slot::new(number).expect("it is one"));
-    let mut state = State::default();
-    let own = Command::Own { slots: vec![all[0]..=all[1]], epoch: Epoch(1) };
-    state.apply(&Entry {
-        stamp: LogTime(1_000),
-        expired_max: 0,
-        eviction: None,
-        commands: vec![own],
-    });
+    let mut state = ShardStateMachine::default();
+    let own = LogCommand::OwnSlots { slots: vec![all[0]..=all[1]], epoch: MapEpoch(1) };
+    state.apply(&CommandEntry { stamp: LogTime(1_000), expired_max: 0, eviction: None, commands: vec![own] });
     state
 }
 
-fn eval(text: &str, words: &[&str]) -> Command {
-    let (operation, _) = Operation::named(b"EVAL").expect("it is listed");
-    let words = [text].into_iter().chain(words.iter().copied());
-    let words = words.map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-    let options = BatchOptions {
-        output_bytes_max: 1 << 22,
-        visits_max: 1_000,
-        seed: 7,
-        ..Default::default()
-    };
-    Command::Write(WriteRequest::batch(Vec::new(), [Call { operation, words }], options))
+fn eval_command(text: &str, args: &[&str]) -> LogCommand {
+    let (operation, _) = CommandSpec::by_name(b"EVAL").expect("it is listed");
+    let args = [text].into_iter().chain(args.iter().copied());
+    let args = args.map(|arg| Bytes::copy_from_slice(arg.as_bytes())).collect();
+    let options = BatchOptions { output_bytes_max: 1 << 22, visits_max: 1_000, seed: 7, ..Default::default() };
+    LogCommand::Write(WriteRequest::batch(Vec::new(), [RedisCall { operation, args }], options))
 }
 
 /// Applies a script as a shard does, on a replica that runs it and one that does not. Both must be the same then.
-fn apply(state: &mut State, command: Command) -> Output {
-    let entry =
-        Entry { stamp: LogTime(2_000), expired_max: 10, eviction: None, commands: vec![command] };
+fn apply_on_both_replicas(state: &mut ShardStateMachine, command: LogCommand) -> CallReply {
+    let entry = CommandEntry { stamp: LogTime(2_000), expired_max: 10, eviction: None, commands: vec![command] };
     let mut ahead = state.clone();
-    let effects = ahead.run_scripts(entry, &mut run);
+    let effects = ahead.run_scripts(entry, &mut run_script);
     let reply = state.apply(&effects.entry).replies.remove(0);
     assert!(ahead == *state, "the script did something else than the log says");
-    let reply = effects.script_replies[0].clone().expect("it was a script").check(&reply);
+    let reply = effects.script_replies[0].clone().expect("it was a script").merge_into(&reply);
     let CommandResult::Write(result) = reply.result else { panic!("{reply:?}") };
     result.into_outputs().expect("nothing is watched").remove(0)
 }
 
-fn answer(text: &str) -> Output {
-    apply(&mut state(), eval(text, &["1", "k", "a", "b"]))
+fn eval_reply(text: &str) -> CallReply {
+    apply_on_both_replicas(&mut state_with_all_slots(), eval_command(text, &["1", "k", "a", "b"]))
 }
 
 #[track_caller]
-fn check(text: &str, expected: &str) {
+fn assert_eval(text: &str, expected: &str) {
     let without_place = |why: &str| why.split(" script: ").next().unwrap_or_default().to_owned();
-    let shown = match answer(text) {
-        Output::Bytes(bytes) => bytes.escape_ascii().to_string(),
-        Output::Failed(why) => without_place(&why.to_string()),
-        Output::Error(why) => without_place(&why),
+    let shown = match eval_reply(text) {
+        CallReply::Bytes(bytes) => bytes.escape_ascii().to_string(),
+        CallReply::Failed(why) => without_place(&why.to_string()),
+        CallReply::Error(why) => without_place(&why),
         other => format!("{other:?}"),
     };
     assert_eq!(shown, expected, "{text}");
 }
 
 #[test]
-fn values_become_answers() {
-    check(
+fn lua_values_convert_to_replies() {
+    assert_eval(
         "return {1, 2.7, 'x', false, true, nil, 3}",
         "List([Integer(1), Integer(2), Bytes(b\"x\"), Nil, Integer(1)])",
     );
-    check("return {ok = 'fine'}", "Status(\"fine\")");
-    check("return {double = 1.5}", "Number(\"1.5\")");
-    check("return redis.error_reply('MINE no')", "MINE no");
-    check("return redis.error_reply('NO')", "ERR NO");
-    check("return KEYS[1] .. ARGV[1] .. ARGV[2] .. #ARGV", "kab2");
-    check("return function() end", "Nil");
-    check(
-        "local t = {} t[1] = t return t",
-        "ERR the answer of the script has too many tables in tables",
-    );
+    assert_eval("return {ok = 'fine'}", "Status(\"fine\")");
+    assert_eval("return {double = 1.5}", "Number(\"1.5\")");
+    assert_eval("return redis.error_reply('MINE no')", "MINE no");
+    assert_eval("return redis.error_reply('NO')", "ERR NO");
+    assert_eval("return KEYS[1] .. ARGV[1] .. ARGV[2] .. #ARGV", "kab2");
+    assert_eval("return function() end", "Nil");
+    assert_eval("local t = {} t[1] = t return t", "ERR the answer of the script has too many tables in tables");
 }
 
 #[test]
-fn answers_become_values() {
-    check("return type(redis.call('get', 'none'))", "boolean");
-    check("return redis.call('set', 'k', 3.1).ok .. redis.call('get', 'k')", "OK3.1");
-    check("redis.call('set', 'k', 1e20) return redis.call('get', 'k')", "1e+20");
-    check(
-        "redis.call('hset', 'k', 'a', 1) return table.concat(redis.call('hgetall', 'k'), ' ')",
-        "a 1",
-    );
-    check(
-        "redis.setresp(3) redis.call('hset', 'k', 'a', 1) return redis.call('hgetall', 'k').map.a",
-        "1",
-    );
-    check(
+fn replies_convert_to_lua_values() {
+    assert_eval("return type(redis.call('get', 'none'))", "boolean");
+    assert_eval("return redis.call('set', 'k', 3.1).ok .. redis.call('get', 'k')", "OK3.1");
+    assert_eval("redis.call('set', 'k', 1e20) return redis.call('get', 'k')", "1e+20");
+    assert_eval("redis.call('hset', 'k', 'a', 1) return table.concat(redis.call('hgetall', 'k'), ' ')", "a 1");
+    assert_eval("redis.setresp(3) redis.call('hset', 'k', 'a', 1) return redis.call('hgetall', 'k').map.a", "1");
+    assert_eval(
         "return redis.pcall('incr', 'k', 'b').err",
         "ERR Wrong number of args calling Redis command from script",
     );
-    check(
-        "return select(2, pcall(redis.call, 'nosuch'))",
-        "ERR Unknown Redis command called from script",
-    );
-    check("return redis.sha1hex('')", "da39a3ee5e6b4b0d3255bfef95601890afd80709");
+    assert_eval("return select(2, pcall(redis.call, 'nosuch'))", "ERR Unknown Redis command called from script");
+    assert_eval("return redis.sha1hex('')", "da39a3ee5e6b4b0d3255bfef95601890afd80709");
 }
 
 #[test]
-fn only_real_limits_are_limits() {
-    let is_limit = |text| limit::exceeded(&answer(text)).is_some();
+fn script_raised_errors_do_not_count_as_limit_errors() {
+    let is_limit = |text| limit::exceeded(&eval_reply(text)).is_some();
     assert!(is_limit("redis.pcall('get', '')"));
     assert!(is_limit("return #string.rep('x', 1e9)"));
     assert!(!is_limit("error(redis.error_reply('ERR the key is locked'))"));
@@ -117,58 +93,51 @@ fn only_real_limits_are_limits() {
 }
 
 #[test]
-fn errors_say_where() {
-    let why = |text| match answer(text) {
-        Output::Failed(why) => why.to_string(),
+fn errors_include_script_and_line() {
+    let why = |text| match eval_reply(text) {
+        CallReply::Failed(why) => why.to_string(),
         other => panic!("{other:?}"),
     };
-    let of =
-        |text: &str, line| format!(" script: {}, on @user_script:{line}.", sha1(text.as_bytes()));
+    let of = |text: &str, line| format!(" script: {}, on @user_script:{line}.", sha1_hex(text.as_bytes()));
     let text = "\nerror('boom')";
     assert_eq!(why(text), format!("ERR user_script:2: boom{}", of(text, 2)));
     let text = "return redis.call('incr')";
     let wrong = "ERR Wrong number of args calling Redis command from script";
     assert_eq!(why(text), format!("{wrong}{}", of(text, 1)));
-    check("error({err = 'MY boom'})", "MY boom");
-    check(
-        "retrn 1",
-        "ERR Error compiling script (new function): user_script:1: '=' expected near '1'",
-    );
-    check(
+    assert_eval("error({err = 'MY boom'})", "MY boom");
+    assert_eval("retrn 1", "ERR Error compiling script (new function): user_script:1: '=' expected near '1'");
+    assert_eval(
         "#!lua flags=no-writes\nreturn redis.call('set', 'k', 1)",
         "ERR Write commands are not allowed from read-only scripts.",
     );
-    check("return select(2, pcall(error, 'a', 0))", "a");
+    assert_eval("return select(2, pcall(error, 'a', 0))", "a");
     // Called from C, as in Redis, it has no location.
-    check("return select(2, pcall(error, 'a'))", "a");
-    check("return select(2, pcall(function() error('a') end))", "user_script:1: a");
-    check(
-        "return cjson.decode('[1,]')",
-        "ERR user_script:1: Expected value but found T_ARR_END at character 4",
-    );
+    assert_eval("return select(2, pcall(error, 'a'))", "a");
+    assert_eval("return select(2, pcall(function() error('a') end))", "user_script:1: a");
+    assert_eval("return cjson.decode('[1,]')", "ERR user_script:1: Expected value but found T_ARR_END at character 4");
 }
 
 /// The caller must be able to tell them apart: a raised error has changed nothing.
 #[test]
-fn errors_that_end_a_script_are_not_those_it_returns() {
-    assert!(matches!(answer("return redis.error_reply('MY a')"), Output::Error(_)));
-    assert!(matches!(answer("return redis.pcall('incr', 'k', 'x')"), Output::Error(_)));
-    assert!(matches!(answer("redis.call('incr', 'k', 'x')"), Output::Failed(_)));
-    assert!(matches!(answer("error(redis.error_reply('MY a'))"), Output::Failed(_)));
+fn raised_errors_differ_from_returned_errors() {
+    assert!(matches!(eval_reply("return redis.error_reply('MY a')"), CallReply::Error(_)));
+    assert!(matches!(eval_reply("return redis.pcall('incr', 'k', 'x')"), CallReply::Error(_)));
+    assert!(matches!(eval_reply("redis.call('incr', 'k', 'x')"), CallReply::Failed(_)));
+    assert!(matches!(eval_reply("error(redis.error_reply('MY a'))"), CallReply::Failed(_)));
 }
 
 /// The log has what was found, not what was asked for.
 #[test]
-fn places_that_are_found_are_stored() {
+fn geosearchstore_in_a_script_stores_its_results() {
     let text = "redis.call('geoadd', KEYS[1], 13.361389, 38.115556, 'a', 15.087269, 37.502669, 'b') \
          local stored = redis.call('geosearchstore', 'd', KEYS[1], 'FROMMEMBER', 'a', 'BYRADIUS', ARGV[1], 'km', 'STOREDIST') \
          return {stored, redis.call('zrange', 'd', 0, -1)}";
     for (radius, stored) in [("200", 2), ("100", 1)] {
-        let found = apply(&mut state(), eval(text, &["1", "k", radius]));
-        let Output::List(parts) = found else { panic!("{found:?}") };
-        assert_eq!(parts[0], Output::Integer(stored));
+        let found = apply_on_both_replicas(&mut state_with_all_slots(), eval_command(text, &["1", "k", radius]));
+        let CallReply::List(parts) = found else { panic!("{found:?}") };
+        assert_eq!(parts[0], CallReply::Integer(stored));
     }
-    check(
+    assert_eval(
         "return redis.call('geosearchstore', 'd', 'none', 'FROMMEMBER', 'a', 'BYRADIUS', 1, 'km')",
         "Integer(0)",
     );
@@ -176,74 +145,58 @@ fn places_that_are_found_are_stored() {
 
 /// The reply's receiver publishes them, by which time the script's effects are in the log.
 #[test]
-fn messages_of_scripts_come_with_the_answer() {
+fn published_messages_are_returned_with_the_reply() {
     let (channel, payload) = (Bytes::from("c"), Bytes::from("m"));
-    let message = Published { is_sharded: false, channel, payload };
-    let publishing = Output::Publishing(Box::new(Output::Integer(5)), vec![message]);
-    assert_eq!(answer("return redis.call('publish', 'c', 'm') + 5"), publishing);
-    check("redis.call('publish', 'c', 'm') error({err = 'MY a'})", "MY a");
+    let message = ScriptPublishedMessage { is_sharded: false, channel, payload };
+    let publishing = CallReply::WithMessages(Box::new(CallReply::Integer(5)), vec![message]);
+    assert_eq!(eval_reply("return redis.call('publish', 'c', 'm') + 5"), publishing);
+    assert_eval("redis.call('publish', 'c', 'm') error({err = 'MY a'})", "MY a");
 }
 
 #[test]
-fn scripts_take_as_many_words_as_a_command_has() {
-    let words: Vec<_> = (2..limits::CALL_WORDS_MAX).map(|_| "a").collect();
+fn scripts_accept_the_maximum_argument_count() {
+    let args: Vec<_> = (2..limits::CALL_ARGS_MAX).map(|_| "a").collect();
     let text = "return #KEYS + #ARGV";
-    let answer = apply(&mut state(), eval(text, &[&["0"], &words[..]].concat()));
-    assert_eq!(answer, Output::Integer(words.len() as i64));
+    let reply = apply_on_both_replicas(&mut state_with_all_slots(), eval_command(text, &[&["0"], &args[..]].concat()));
+    assert_eq!(reply, CallReply::Integer(args.len() as i64));
 }
 
 #[test]
-fn scripts_leave_nothing_to_each_other() {
-    let nonexistent =
-        "ERR user_script:1: Script attempted to access nonexistent global variable 'a'";
-    check("a = 1", "ERR user_script:1: Attempt to modify a readonly table");
-    check("rawset(_G, 'a', 1) rawset(string, 'a', 1) return a", "Integer(1)");
-    check("return a", nonexistent);
-    check("return string.a", "Nil");
-    check("string.format = nil", "ERR user_script:1: Attempt to modify a readonly table");
-    check(
-        "return {getmetatable(''), getmetatable(_G), getmetatable(string)}",
-        "List([Nil, Nil, Nil])",
-    );
-    for name in [
-        "io", "os", "require", "debug", "dofile", "loadfile", "package", "print", "getfenv",
-        "setfenv",
-    ] {
-        check(&format!("return {name}"), &nonexistent.replace("'a'", &format!("'{name}'")));
+fn scripts_share_no_state() {
+    let nonexistent = "ERR user_script:1: Script attempted to access nonexistent global variable 'a'";
+    assert_eval("a = 1", "ERR user_script:1: Attempt to modify a readonly table");
+    assert_eval("rawset(_G, 'a', 1) rawset(string, 'a', 1) return a", "Integer(1)");
+    assert_eval("return a", nonexistent);
+    assert_eval("return string.a", "Nil");
+    assert_eval("string.format = nil", "ERR user_script:1: Attempt to modify a readonly table");
+    assert_eval("return {getmetatable(''), getmetatable(_G), getmetatable(string)}", "List([Nil, Nil, Nil])");
+    for name in ["io", "os", "require", "debug", "dofile", "loadfile", "package", "print", "getfenv", "setfenv"] {
+        assert_eval(&format!("return {name}"), &nonexistent.replace("'a'", &format!("'{name}'")));
     }
-    check("return {loadstring(string.char(27) .. 'Lua')}", "List([])");
-    check("return loadstring('return KEYS[1]')()", "k");
+    assert_eval("return {loadstring(string.char(27) .. 'Lua')}", "List([])");
+    assert_eval("return loadstring('return KEYS[1]')()", "k");
 }
 
 #[test]
-fn endless_scripts_end() {
+fn infinite_loops_time_out() {
     let over = "ERR the script ran for more than 500 ms and was ended; nothing was changed";
-    check(
-        "redis.call('set', 'k', 1) while true do pcall(function() while true do end end) end",
-        over,
-    );
-    check("local f = coroutine.wrap(function() while true do end end) f()", over);
-    let why = answer("local s = 'x' while true do s = s .. s end");
-    assert!(
-        why.failure().is_some_and(|why| why.message().contains("not enough memory")),
-        "{why:?}"
-    );
+    assert_eval("redis.call('set', 'k', 1) while true do pcall(function() while true do end end) end", over);
+    assert_eval("local f = coroutine.wrap(function() while true do end end) f()", over);
+    let why = eval_reply("local s = 'x' while true do s = s .. s end");
+    assert!(why.failure().is_some_and(|why| why.message().contains("not enough memory")), "{why:?}");
     // A pattern on which Lua's own matcher would practically never finish.
-    check("return ('a'):rep(99):find(('a-'):rep(30) .. 'b')", over);
-    check("return ('x'):rep(1e6):match(('x?'):rep(1e6))", "ERR user_script:1: pattern too complex");
-    check("return 'and others run'", "and others run");
+    assert_eval("return ('a'):rep(99):find(('a-'):rep(30) .. 'b')", over);
+    assert_eval("return ('x'):rep(1e6):match(('x?'):rep(1e6))", "ERR user_script:1: pattern too complex");
+    assert_eval("return 'and others run'", "and others run");
 }
 
 #[test]
-fn scripts_take_only_so_much_memory() {
+fn script_memory_is_limited() {
     let is_refused = |text: &str, why: &str| {
-        let answer = answer(text);
+        let reply = eval_reply(text);
         // A slow machine times out first.
         let is_expected = |it: &str| it.contains(why) || it.contains("ran for more than");
-        assert!(
-            matches!(&answer, Output::Failed(it) if is_expected(&it.to_string())),
-            "{text}: {answer:?}"
-        );
+        assert!(matches!(&reply, CallReply::Failed(it) if is_expected(&it.to_string())), "{text}: {reply:?}");
     };
     let memory = "ERR not enough memory";
     is_refused("return ('x'):rep(2e9)", memory);
@@ -261,11 +214,11 @@ fn scripts_take_only_so_much_memory() {
         "nothing was changed",
     );
     // As deep as they go.
-    check("return #cjson.encode(cjson.decode(('['):rep(128) .. (']'):rep(128)))", "Integer(256)");
-    check("return type(cmsgpack.unpack(('\\145'):rep(127) .. '\\1'))", "table");
-    check("return #{pcall(function() return unpack({}, 1, 100), 1 end)}", "Integer(3)");
-    check("return unpack({5, 6}, 1, 100)", "Integer(5)");
-    check("return 'and others run'", "and others run");
+    assert_eval("return #cjson.encode(cjson.decode(('['):rep(128) .. (']'):rep(128)))", "Integer(256)");
+    assert_eval("return type(cmsgpack.unpack(('\\145'):rep(127) .. '\\1'))", "table");
+    assert_eval("return #{pcall(function() return unpack({}, 1, 100), 1 end)}", "Integer(3)");
+    assert_eval("return unpack({5, 6}, 1, 100)", "Integer(5)");
+    assert_eval("return 'and others run'", "and others run");
 }
 
 /// Lua's own functions are the reference.
@@ -288,62 +241,59 @@ const SAME_AS_LUA: &str = "
     }, ' ')";
 
 #[test]
-fn json_is_what_redis_makes_of_it() {
-    check(
+fn cjson_matches_redis() {
+    assert_eval(
         r#"return cjson.encode({1, 2, {a = 1}, cjson.null, {}, 1.5, 1e300, "\n/\"", true, 1/3})"#,
         r#"[1,2,{\"a\":1},null,{},1.5,1e+300,\"\\n\\/\\\"\",true,0.33333333333333]"#,
     );
-    check("return cjson.encode({[1] = 1, [5] = 2})", "[1,null,null,null,2]");
-    check(
+    assert_eval("return cjson.encode({[1] = 1, [5] = 2})", "[1,null,null,null,2]");
+    assert_eval(
         "return cjson.encode({[1] = 1, [1000] = 2})",
         "ERR user_script:1: Cannot serialise table: excessively sparse array",
     );
-    check(
+    assert_eval(
         r#"return cjson.decode('{"a": [1, {"b": "\\u00e9\\ud83d\\ude00x"}]}').a[2].b"#,
         r"\xc3\xa9\xf0\x9f\x98\x80x",
     );
-    check(
+    assert_eval(
         "return {cjson.decode('null') == cjson.null, cjson.decode(' -1.5e1 ')}",
         "List([Integer(1), Integer(-15)])",
     );
 }
 
 #[test]
-fn messagepack_is_what_redis_makes_of_it() {
-    check(
+fn cmsgpack_matches_redis() {
+    assert_eval(
         "return cmsgpack.pack({1, 2, {a = 1}, 1.5, -1, -33, 300, 70000, 5000000000, 'x', true, false, nil, {}})",
         r"\x8d\x01\x01\x02\x02\x03\x81\xa1a\x01\x04\xca?\xc0\x00\x00\x05\xff\x06\xd0\xdf\x07\xcd\x01,\x08\xce\x00\x01\x11p\t\xcf\x00\x00\x00\x01*\x05\xf2\x00\n\xa1x\x0b\xc3\x0c\xc2\x0e\x90",
     );
-    check(
+    assert_eval(
         "return cmsgpack.pack(1.1, 'a', {[1] = 1, [3] = 3})",
         r"\xcb?\xf1\x99\x99\x99\x99\x99\x9a\xa1a\x82\x01\x01\x03\x03",
     );
-    check("return cmsgpack.unpack('\\193')", "ERR user_script:1: Bad data format in input.");
-    check("return cmsgpack.unpack('\\146\\1')", "ERR user_script:1: Missing bytes in input.");
-    check(
-        "return {cmsgpack.unpack_limit('\\1\\2\\3', 2, 0)}",
-        "List([Integer(2), Integer(1), Integer(2)])",
-    );
-    check("return {cmsgpack.unpack_one('\\1\\2\\3', 2)}", "List([Integer(-1), Integer(3)])");
+    assert_eval("return cmsgpack.unpack('\\193')", "ERR user_script:1: Bad data format in input.");
+    assert_eval("return cmsgpack.unpack('\\146\\1')", "ERR user_script:1: Missing bytes in input.");
+    assert_eval("return {cmsgpack.unpack_limit('\\1\\2\\3', 2, 0)}", "List([Integer(2), Integer(1), Integer(2)])");
+    assert_eval("return {cmsgpack.unpack_one('\\1\\2\\3', 2)}", "List([Integer(-1), Integer(3)])");
 }
 
 #[test]
-fn numbers_have_bits_and_layouts() {
-    check(
+fn bit_and_struct_libraries_work() {
+    assert_eval(
         "return {bit.tobit(0xffffffff), bit.bnot(0), bit.tohex(255), bit.tohex(255, -4), bit.lshift(1, 31), bit.arshift(-8, 1), bit.rol(1, 33), bit.bswap(1), bit.band(7, 3, 1)}",
         r#"List([Integer(-1), Integer(-1), Bytes(b"000000ff"), Bytes(b"00FF"), Integer(-2147483648), Integer(-4), Integer(2), Integer(16777216), Integer(1)])"#,
     );
-    check("return struct.pack('>I2 s <i4', 258, 'ab', -2)", r"\x01\x02ab\x00\xfe\xff\xff\xff");
-    check(
+    assert_eval("return struct.pack('>I2 s <i4', 258, 'ab', -2)", r"\x01\x02ab\x00\xfe\xff\xff\xff");
+    assert_eval(
         "return {struct.unpack('>I2 s', struct.pack('>I2 s', 258, 'ab'))}",
         r#"List([Integer(258), Bytes(b"ab"), Integer(6)])"#,
     );
-    check("return {struct.unpack('Bc0', '\\2abc')}", r#"List([Bytes(b"ab"), Integer(4)])"#);
-    check("return struct.size('!4 b i d')", "Integer(16)");
+    assert_eval("return {struct.unpack('Bc0', '\\2abc')}", r#"List([Bytes(b"ab"), Integer(4)])"#);
+    assert_eval("return struct.size('!4 b i d')", "Integer(16)");
 }
 
 /// A value as Lua source, limited to what JSON and MessagePack preserve.
-fn value() -> impl Strategy<Value = String> {
+fn any_lua_value() -> impl Strategy<Value = String> {
     let leaf = prop_oneof![
         any::<i32>().prop_map(|number| number.to_string()),
         (any::<i16>(), 1_u8..9).prop_map(|(number, by)| format!("{number}/{by}")),
@@ -355,8 +305,7 @@ fn value() -> impl Strategy<Value = String> {
     ];
     leaf.prop_recursive(3, 24, 6, |inner| {
         prop_oneof![
-            proptest::collection::vec(inner.clone(), 0..20)
-                .prop_map(|items| format!("{{{}}}", items.join(","))),
+            proptest::collection::vec(inner.clone(), 0..20).prop_map(|items| format!("{{{}}}", items.join(","))),
             proptest::collection::btree_map("[a-z]{1,9}", inner, 0..20).prop_map(|items| {
                 let items = items.iter().map(|(name, item)| format!("['{name}']={item}"));
                 format!("{{{}}}", items.collect::<Vec<_>>().join(","))
@@ -366,7 +315,8 @@ fn value() -> impl Strategy<Value = String> {
 }
 
 /// Patterns, some of them wrong.
-const PATTERN: &str = r"\^?(([ab1.]|%[adlpsuwxADW%]|\[\^?[ab]-?[1%a]?\]|\(|\)|\(\)|%b\(\)|%f\[%w\]|%1)[*+?-]?){0,6}\$?%?";
+const PATTERN: &str =
+    r"\^?(([ab1.]|%[adlpsuwxADW%]|\[\^?[ab]-?[1%a]?\]|\(|\)|\(\)|%b\(\)|%f\[%w\]|%1)[*+?-]?){0,6}\$?%?";
 
 const SAME: &str = "
     local function same(a, b)
@@ -379,7 +329,7 @@ const SAME: &str = "
     end";
 
 /// What scripts do to a few keys, where much fails.
-fn deeds() -> impl Strategy<Value = String> {
+fn any_script() -> impl Strategy<Value = String> {
     let calls = [
         "redis.call('set', K, V)",
         "redis.pcall('incr', K)",
@@ -407,60 +357,59 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
     #[test]
-    fn what_is_packed_is_unpacked(value in value()) {
+    fn json_and_msgpack_round_trip(value in any_lua_value()) {
         let text = format!("{SAME} local v = {value} return {{same(v, cmsgpack.unpack(cmsgpack.pack(v))), same(v, cjson.decode(cjson.encode(v)))}}");
-        prop_assert_eq!(answer(&text), Output::List(vec![Output::Integer(1); 2]));
+        prop_assert_eq!(eval_reply(&text), CallReply::List(vec![CallReply::Integer(1); 2]));
     }
 
-    /// Invalid JSON or MessagePack gives an error, not a panic.
     #[test]
-    fn anything_can_be_unpacked(bytes in proptest::collection::vec(any::<u8>(), 0..30), json in "[\\[\\]{}:,\"0-9a-eu\\\\ .-]{0,20}") {
+    fn decoding_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..30), json in "[\\[\\]{}:,\"0-9a-eu\\\\ .-]{0,20}") {
         let bytes: String = bytes.iter().map(|byte| format!("\\{byte:03}")).collect();
         let json: String = json.bytes().map(|byte| format!("\\{byte:03}")).collect();
         let text = format!("pcall(cmsgpack.unpack, '{bytes}') pcall(cjson.decode, '{json}') pcall(struct.unpack, '{json}', '{bytes}') return 1");
-        prop_assert_eq!(answer(&text), Output::Integer(1));
+        prop_assert_eq!(eval_reply(&text), CallReply::Integer(1));
     }
 
     #[test]
-    fn patterns_match_what_they_match_in_lua(text in "[ab1 (),.]{0,12}", pattern in PATTERN, by in "([ab]|%[0-3%]){0,3}") {
+    fn patterns_match_as_in_native_lua(text in "[ab1 (),.]{0,12}", pattern in PATTERN, by in "([ab]|%[0-3%]){0,3}") {
         let lua = Lua::new();
         let expected: String = lua
             .load(SAME_AS_LUA)
             .call((&*text, &*pattern, &*by))
             .expect("it catches all errors");
         let script = format!("return (function(...) {SAME_AS_LUA} end)(ARGV[1], ARGV[2], ARGV[3])");
-        let found = apply(&mut state(), eval(&script, &["0", &text, &pattern, &by]));
+        let found = apply_on_both_replicas(&mut state_with_all_slots(), eval_command(&script, &["0", &text, &pattern, &by]));
         // Lua detects some pattern errors only when matching reaches them.
-        let Output::Bytes(found) = found else { panic!("{found:?}") };
+        let CallReply::Bytes(found) = found else { panic!("{found:?}") };
         let are_wrong = [expected.as_bytes(), &found].map(|it| it.starts_with(b"error"));
         prop_assert!(are_wrong == [true; 2] || found == expected, "{found:?}, not {expected}");
     }
 
-    /// [`apply`] compares the replica that runs scripts with one that does what the log says.
+    /// [`apply_on_both_replicas`] compares the replica that runs scripts with one that applies the log.
     #[test]
-    fn the_log_does_what_scripts_did(scripts in proptest::collection::vec(deeds(), 1..5)) {
-        let mut state = state();
+    fn logged_effects_reproduce_the_scripts_state(scripts in proptest::collection::vec(any_script(), 1..5)) {
+        let mut state = state_with_all_slots();
         for script in scripts {
-            apply(&mut state, eval(&script, &["0"]));
+            apply_on_both_replicas(&mut state, eval_command(&script, &["0"]));
         }
     }
 }
 
 #[test]
-fn a_brief_run_of_a_slow_script_undoes_its_whole_batch() {
+fn exceeding_the_brief_time_limit_rolls_back_the_batch() {
     let batch = |script_time| {
         let texts = ["return redis.call('incr', 'n')", "redis.call('del', 'n') while true do end"];
-        let [Command::Write(mut batch), Command::Write(endless)] = texts.map(|it| eval(it, &["0"]))
+        let [LogCommand::Write(mut batch), LogCommand::Write(endless)] = texts.map(|it| eval_command(it, &["0"]))
         else {
             unreachable!("scripts are calls")
         };
         batch.commands.extend(endless.commands);
-        Command::Write(batch.with_script_time(script_time))
+        LogCommand::Write(batch.with_script_time(script_time))
     };
-    let mut state = state();
-    assert_eq!(apply(&mut state, batch(ScriptTime::Brief)), Output::Failed(SLOW));
-    assert_eq!(state.keys(), 0);
-    let tried = ScriptTime::Tried(vec![(1, timed_out())]);
-    assert_eq!(apply(&mut state, batch(tried)), Output::Integer(1));
-    assert_eq!(state.keys(), 1);
+    let mut state = state_with_all_slots();
+    assert_eq!(apply_on_both_replicas(&mut state, batch(ScriptTimeLimit::Brief)), CallReply::Failed(NEEDS_FULL_RUN));
+    assert_eq!(state.key_count(), 0);
+    let tried = ScriptTimeLimit::AfterTrial(vec![(1, timeout_error())]);
+    assert_eq!(apply_on_both_replicas(&mut state, batch(tried)), CallReply::Integer(1));
+    assert_eq!(state.key_count(), 1);
 }

@@ -3,26 +3,25 @@
 use bytes::Bytes;
 use mlua::{Lua, LuaString, Table, Value};
 use steadfast_codec::limits;
-use steadfast_state::commands::number::shown;
-use steadfast_state::entry::call::{DEPTH_MAX, Output};
+use steadfast_state::commands::number::format_float;
+use steadfast_state::entry::call::{CallReply, DEPTH_MAX};
 use steadfast_state::failure::Failure;
 
-use super::Running;
+use super::ScriptRunState;
 
 /// Converts a reply to a Lua value, with RESP2 or RESP3 types.
-pub(super) fn to_lua(lua: &Lua, output: &Output, is_resp3: bool) -> mlua::Result<Value> {
-    let field =
-        |name: &str, value: Value| Ok(Value::Table(lua.create_table_from([(name, value)])?));
+pub(super) fn reply_to_lua(lua: &Lua, output: &CallReply, is_resp3: bool) -> mlua::Result<Value> {
+    let field = |name: &str, value: Value| Ok(Value::Table(lua.create_table_from([(name, value)])?));
     let text = |text: &str| Ok(Value::String(lua.create_string(text)?));
-    let of = |output: &Output| to_lua(lua, output, is_resp3);
-    let list = |items: &mut dyn Iterator<Item = &Output>| {
+    let of = |output: &CallReply| reply_to_lua(lua, output, is_resp3);
+    let list = |items: &mut dyn Iterator<Item = &CallReply>| {
         let table = lua.create_table()?;
         for (place, item) in items.enumerate() {
             table.raw_seti(place + 1, of(item)?)?;
         }
         Ok(Value::Table(table))
     };
-    let apart = |pairs: &[(Output, Output)]| {
+    let apart = |pairs: &[(CallReply, CallReply)]| {
         let table = lua.create_table()?;
         for (place, (name, item)) in pairs.iter().enumerate() {
             table.raw_seti(place + 1, list(&mut [name, item].into_iter())?)?;
@@ -30,111 +29,107 @@ pub(super) fn to_lua(lua: &Lua, output: &Output, is_resp3: bool) -> mlua::Result
         Ok(Value::Table(table))
     };
     match output {
-        Output::Publishing(answer, _) => of(answer),
-        Output::Nil if is_resp3 => Ok(Value::Nil),
-        Output::Nil => Ok(Value::Boolean(false)),
-        Output::Done => field("ok", text("OK")?),
-        Output::Status(status) => field("ok", text(status)?),
-        Output::Failed(why) => field("err", text(&why.to_string())?),
-        Output::Error(why) => field("err", text(why)?),
+        CallReply::WithMessages(reply, _) => of(reply),
+        CallReply::Nil if is_resp3 => Ok(Value::Nil),
+        CallReply::Nil => Ok(Value::Boolean(false)),
+        CallReply::Done => field("ok", text("OK")?),
+        CallReply::Status(status) => field("ok", text(status)?),
+        CallReply::Failed(why) => field("err", text(&why.to_string())?),
+        CallReply::Error(why) => field("err", text(why)?),
         // As in Redis, a number of Lua: above 2^53 it is not exact.
-        Output::Integer(number) => Ok(Value::Number(*number as f64)),
-        Output::Bytes(bytes) => Ok(Value::String(lua.create_string(bytes)?)),
-        Output::Number(number) if is_resp3 => {
+        CallReply::Integer(number) => Ok(Value::Number(*number as f64)),
+        CallReply::Bytes(bytes) => Ok(Value::String(lua.create_string(bytes)?)),
+        CallReply::Number(number) if is_resp3 => {
             field("double", Value::Number(number.parse().map_err(mlua::Error::external)?))
         }
-        Output::Number(number) => text(number),
-        Output::Set(items) if is_resp3 => {
+        CallReply::Number(number) => text(number),
+        CallReply::Set(items) if is_resp3 => {
             let set = lua.create_table()?;
             items.iter().try_for_each(|item| set.raw_set(of(item)?, true))?;
             field("set", Value::Table(set))
         }
-        Output::List(items) | Output::Set(items) => list(&mut items.iter()),
-        Output::Map(pairs) | Output::Named(pairs) if is_resp3 => {
+        CallReply::List(items) | CallReply::Set(items) => list(&mut items.iter()),
+        CallReply::Map(pairs) | CallReply::Named(pairs) if is_resp3 => {
             let map = lua.create_table()?;
             pairs.iter().try_for_each(|(name, item)| map.raw_set(of(name)?, of(item)?))?;
             field("map", Value::Table(map))
         }
-        Output::Named(pairs) => apart(pairs),
-        Output::Pairs(pairs) if is_resp3 => apart(pairs),
-        Output::Map(pairs) | Output::Pairs(pairs) => {
+        CallReply::Named(pairs) => apart(pairs),
+        CallReply::Pairs(pairs) if is_resp3 => apart(pairs),
+        CallReply::Map(pairs) | CallReply::Pairs(pairs) => {
             list(&mut pairs.iter().flat_map(|(name, item)| [name, item]))
         }
     }
 }
 
-pub(super) fn to_output(value: &Value, running: &Running) -> Result<Output, Failure> {
-    Answer { running, bytes_left: limits::ANSWER_BYTES_MAX }.of(value, DEPTH_MAX)
+pub(super) fn lua_to_reply(value: &Value, running: &ScriptRunState) -> Result<CallReply, Failure> {
+    LuaReplyBuilder { running, bytes_left: limits::REPLY_BYTES_MAX }.convert(value, DEPTH_MAX)
 }
 
 /// A reply being built. A shared table is counted once per reference.
-struct Answer<'a> {
-    running: &'a Running,
+struct LuaReplyBuilder<'a> {
+    running: &'a ScriptRunState,
     bytes_left: usize,
 }
 
-impl Answer<'_> {
-    fn of(&mut self, value: &Value, depth: u8) -> Result<Output, Failure> {
+impl LuaReplyBuilder<'_> {
+    fn convert(&mut self, value: &Value, depth: u8) -> Result<CallReply, Failure> {
         if let Value::Table(table) = value {
-            return self.of_table(table, depth);
+            return self.convert_table(table, depth);
         }
         let output = match value {
-            Value::String(text) => Output::Bytes(Bytes::copy_from_slice(&text.as_bytes())),
-            Value::Integer(number) => Output::Integer(*number),
-            #[expect(
-                clippy::cast_possible_truncation,
-                reason = "as in Redis, a fraction is cut off"
-            )]
-            Value::Number(number) => Output::Integer(*number as i64),
-            Value::Boolean(true) => Output::Integer(1),
-            _ => Output::Nil,
+            Value::String(text) => CallReply::Bytes(Bytes::copy_from_slice(&text.as_bytes())),
+            Value::Integer(number) => CallReply::Integer(*number),
+            #[expect(clippy::cast_possible_truncation, reason = "as in Redis, a fraction is cut off")]
+            Value::Number(number) => CallReply::Integer(*number as i64),
+            Value::Boolean(true) => CallReply::Integer(1),
+            _ => CallReply::Nil,
         };
-        self.take(output.bytes())?;
+        self.charge_bytes(output.approx_bytes())?;
         Ok(output)
     }
 
-    fn take(&mut self, bytes: usize) -> Result<(), Failure> {
+    fn charge_bytes(&mut self, bytes: usize) -> Result<(), Failure> {
         let left = self.bytes_left.checked_sub(bytes);
-        self.bytes_left =
-            left.ok_or_else(|| Failure::limit("the answer of the script is too large"))?;
+        self.bytes_left = left.ok_or_else(|| Failure::limit_exceeded("the answer of the script is too large"))?;
         Ok(())
     }
 
-    fn of_table(&mut self, table: &Table, depth: u8) -> Result<Output, Failure> {
+    fn convert_table(&mut self, table: &Table, depth: u8) -> Result<CallReply, Failure> {
         let failed = |error: mlua::Error| Failure::from(error.to_string());
-        let too_deep = || Failure::limit("the answer of the script has too many tables in tables");
+        let too_deep = || Failure::limit_exceeded("the answer of the script has too many tables in tables");
         let depth = depth.checked_sub(1).ok_or_else(too_deep)?;
         self.running.check_limits(0).map_err(failed)?;
-        self.take(Output::List(Vec::new()).bytes())?;
+        self.charge_bytes(CallReply::List(Vec::new()).approx_bytes())?;
         let field = |name: &str| table.raw_get::<Value>(name).map_err(failed);
         let text = |text: &LuaString| text.to_string_lossy();
         if let Value::String(why) = field("err")? {
-            return Ok(Output::Error(text(&why)));
+            return Ok(CallReply::Error(text(&why)));
         }
         if let Value::String(status) = field("ok")? {
-            return Ok(Output::Status(text(&status).into()));
+            return Ok(CallReply::Status(text(&status).into()));
         }
-        if let Some(number) = number(&field("double")?) {
-            return Ok(Output::Number(shown(number)));
+        if let Some(number) = as_number(&field("double")?) {
+            return Ok(CallReply::Number(format_float(number)));
         }
         if let Value::Table(map) = field("map")? {
             let mut pairs = Vec::new();
             for pair in map.pairs::<Value, Value>() {
                 let (name, item) = pair.map_err(failed)?;
-                pairs.push((self.of(&name, depth)?, self.of(&item, depth)?));
+                pairs.push((self.convert(&name, depth)?, self.convert(&item, depth)?));
             }
-            return Ok(Output::Map(pairs));
+            return Ok(CallReply::Map(pairs));
         }
         if let Value::Table(set) = field("set")? {
             let names = set.pairs::<Value, Value>();
-            let names = names.map(|pair| self.of(&pair.map_err(failed)?.0, depth));
-            return Ok(Output::Set(names.collect::<Result<_, _>>()?));
+            let names = names.map(|pair| self.convert(&pair.map_err(failed)?.0, depth));
+            return Ok(CallReply::Set(names.collect::<Result<_, _>>()?));
         }
         let mut items = Vec::new();
         loop {
             match table.raw_get::<Value>(items.len() + 1).map_err(failed)? {
-                Value::Nil => return Ok(Output::List(items)),
-                item => items.push(self.of(&item, depth)?),
+                Value::Nil => return Ok(CallReply::List(items)),
+                item => items.push(self.convert(&item, depth)?),
             }
         }
     }
@@ -142,7 +137,7 @@ impl Answer<'_> {
 
 /// Returns a number: mlua has two kinds, where Lua has one.
 #[expect(clippy::cast_precision_loss, reason = "it was a number of Lua")]
-pub(super) fn number(value: &Value) -> Option<f64> {
+pub(super) fn as_number(value: &Value) -> Option<f64> {
     match value {
         Value::Integer(number) => Some(*number as f64),
         Value::Number(number) => Some(*number),
@@ -151,16 +146,16 @@ pub(super) fn number(value: &Value) -> Option<f64> {
 }
 
 /// Returns a command argument: a string or a number.
-pub(super) fn word(value: &Value) -> Option<Bytes> {
+pub(super) fn to_command_arg(value: &Value) -> Option<Bytes> {
     match value {
         Value::String(text) => Some(Bytes::copy_from_slice(&text.as_bytes())),
         Value::Integer(number) => Some(number.to_string().into()),
-        Value::Number(number) => Some(shown(*number).into()),
+        Value::Number(number) => Some(format_float(*number).into()),
         _ => None,
     }
 }
 
 /// The same, for callers that do not keep it.
-pub(super) fn bytes(value: &Value) -> Option<Vec<u8>> {
-    word(value).map(Vec::from)
+pub(super) fn to_arg_bytes(value: &Value) -> Option<Vec<u8>> {
+    to_command_arg(value).map(Vec::from)
 }

@@ -3,9 +3,9 @@
 use std::io::{self, Read};
 use std::mem::take;
 
-use crate::compact::{CompactDecoder, intset, listpack, ziplist};
-use crate::decoder::{RdbDecoder, malformed};
-use crate::item::{ItemReader, RdbItem, RdbScore, parse_integer};
+use crate::compact::{CompactDecoder, parse_intset, parse_listpack, parse_ziplist};
+use crate::decoder::{RdbDecoder, malformed_collection_error};
+use crate::item::{RdbItem, RdbItemReader, RdbScore, parse_integer};
 use crate::stream;
 use crate::types::*;
 
@@ -13,7 +13,6 @@ const QUICKLIST_NODE_CONTAINER_PLAIN: u64 = 1;
 
 /// The type of a collection, as `TYPE` reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "Redis's types")]
 pub enum CollectionKind {
     List,
     Set,
@@ -25,7 +24,6 @@ pub enum CollectionKind {
 /// An encoding of a collection that can be read.
 #[derive(Clone, Copy, Debug)]
 pub struct CollectionEncoding {
-    /// What it encodes.
     pub kind: CollectionKind,
     rdb_type: u8,
     is_valkey: bool,
@@ -37,14 +35,9 @@ impl CollectionEncoding {
         use CollectionKind::{Hash, List, Set, SortedSet, Stream};
         let kind = match rdb_type {
             _ if is_valkey && RDB_TYPE_HASH_2 < rdb_type => return None,
-            RDB_TYPE_LIST
-            | RDB_TYPE_LIST_ZIPLIST
-            | RDB_TYPE_LIST_QUICKLIST
-            | RDB_TYPE_LIST_QUICKLIST_2 => List,
+            RDB_TYPE_LIST | RDB_TYPE_LIST_ZIPLIST | RDB_TYPE_LIST_QUICKLIST | RDB_TYPE_LIST_QUICKLIST_2 => List,
             RDB_TYPE_SET | RDB_TYPE_SET_INTSET | RDB_TYPE_SET_LISTPACK => Set,
-            RDB_TYPE_ZSET | RDB_TYPE_ZSET_2 | RDB_TYPE_ZSET_ZIPLIST | RDB_TYPE_ZSET_LISTPACK => {
-                SortedSet
-            }
+            RDB_TYPE_ZSET | RDB_TYPE_ZSET_2 | RDB_TYPE_ZSET_ZIPLIST | RDB_TYPE_ZSET_LISTPACK => SortedSet,
             RDB_TYPE_HASH
             | RDB_TYPE_HASH_ZIPLIST
             | RDB_TYPE_HASH_LISTPACK
@@ -64,110 +57,110 @@ impl CollectionEncoding {
         decoder: &mut RdbDecoder<impl Read>,
         mut emit: impl FnMut(RdbItem) -> io::Result<()>,
     ) -> io::Result<()> {
-        let mut reader = ItemReader { decoder, emit: &mut emit };
+        let mut reader = RdbItemReader { decoder, emit: &mut emit };
         match self.rdb_type {
-            RDB_TYPE_LIST | RDB_TYPE_SET => reader.repeat(ItemReader::element),
-            RDB_TYPE_LIST_ZIPLIST => reader.compact_items(ziplist, element),
-            RDB_TYPE_LIST_QUICKLIST => reader.repeat(|it| it.compact_items(ziplist, element)),
-            RDB_TYPE_LIST_QUICKLIST_2 => reader.repeat(ItemReader::quicklist_node),
-            RDB_TYPE_SET_INTSET => reader.compact_items(intset, element),
-            RDB_TYPE_SET_LISTPACK => reader.compact_items(listpack, element),
-            RDB_TYPE_ZSET => reader.repeat(ItemReader::member_with_text_score),
-            RDB_TYPE_ZSET_2 => reader.repeat(ItemReader::member_with_binary_score),
-            RDB_TYPE_ZSET_ZIPLIST => reader.compact_items(ziplist, member),
-            RDB_TYPE_ZSET_LISTPACK => reader.compact_items(listpack, member),
-            RDB_TYPE_HASH => reader.repeat(|it| it.field(0)),
-            RDB_TYPE_HASH_ZIPLIST => reader.compact_items(ziplist, field),
-            RDB_TYPE_HASH_LISTPACK => reader.compact_items(listpack, field),
-            RDB_TYPE_HASH_2 if self.is_valkey => reader.repeat(ItemReader::valkey_field),
-            RDB_TYPE_HASH_METADATA_PRE_GA => reader.expiring_fields(1),
-            RDB_TYPE_HASH_LISTPACK_EX_PRE_GA => reader.compact_items(listpack, expiring_field),
+            RDB_TYPE_LIST | RDB_TYPE_SET => reader.read_counted(RdbItemReader::read_element),
+            RDB_TYPE_LIST_ZIPLIST => reader.read_compact_items(parse_ziplist, to_element_item),
+            RDB_TYPE_LIST_QUICKLIST => reader.read_counted(|it| it.read_compact_items(parse_ziplist, to_element_item)),
+            RDB_TYPE_LIST_QUICKLIST_2 => reader.read_counted(RdbItemReader::read_quicklist_node),
+            RDB_TYPE_SET_INTSET => reader.read_compact_items(parse_intset, to_element_item),
+            RDB_TYPE_SET_LISTPACK => reader.read_compact_items(parse_listpack, to_element_item),
+            RDB_TYPE_ZSET => reader.read_counted(RdbItemReader::read_text_scored_member),
+            RDB_TYPE_ZSET_2 => reader.read_counted(RdbItemReader::read_binary_scored_member),
+            RDB_TYPE_ZSET_ZIPLIST => reader.read_compact_items(parse_ziplist, parse_zset_member),
+            RDB_TYPE_ZSET_LISTPACK => reader.read_compact_items(parse_listpack, parse_zset_member),
+            RDB_TYPE_HASH => reader.read_counted(|it| it.read_hash_field(0)),
+            RDB_TYPE_HASH_ZIPLIST => reader.read_compact_items(parse_ziplist, to_hash_field_item),
+            RDB_TYPE_HASH_LISTPACK => reader.read_compact_items(parse_listpack, to_hash_field_item),
+            RDB_TYPE_HASH_2 if self.is_valkey => reader.read_counted(RdbItemReader::read_valkey_hash_field),
+            RDB_TYPE_HASH_METADATA_PRE_GA => reader.read_expiring_fields(1),
+            RDB_TYPE_HASH_LISTPACK_EX_PRE_GA => reader.read_compact_items(parse_listpack, parse_expiring_field),
             RDB_TYPE_HASH_METADATA => {
-                let earliest_ms = reader.decoder.unix_ms()?;
-                reader.expiring_fields(earliest_ms)
+                let earliest_ms = reader.decoder.read_unix_ms()?;
+                reader.read_expiring_fields(earliest_ms)
             }
             RDB_TYPE_HASH_LISTPACK_EX => {
-                let _earliest_ms = reader.decoder.unix_ms()?;
-                reader.compact_items(listpack, expiring_field)
+                let _earliest_ms = reader.decoder.read_unix_ms()?;
+                reader.read_compact_items(parse_listpack, parse_expiring_field)
             }
-            stream_type => stream::read(&mut reader, stream_type),
+            stream_type => stream::read_stream(&mut reader, stream_type),
         }
     }
 }
 
-impl<R: Read> ItemReader<'_, R> {
+impl<R: Read> RdbItemReader<'_, R> {
     /// Reads a compact encoding in which `N` entries make an item.
-    fn compact_items<const N: usize>(
+    fn read_compact_items<const N: usize>(
         &mut self,
         decode: CompactDecoder,
         item: fn([Vec<u8>; N]) -> io::Result<RdbItem>,
     ) -> io::Result<()> {
-        let mut entries = self.compact(decode)?.unwrap_or_default();
-        let (items, []) = entries.as_chunks_mut() else { return Err(malformed()) };
+        let mut entries = self.read_compact_entries(decode)?.unwrap_or_default();
+        let (items, []) = entries.as_chunks_mut() else { return Err(malformed_collection_error()) };
         items.iter_mut().try_for_each(|entries| (self.emit)(item(entries.each_mut().map(take))?))
     }
 
-    fn element(&mut self) -> io::Result<()> {
-        let element = self.string()?;
+    fn read_element(&mut self) -> io::Result<()> {
+        let element = self.read_string()?;
         (self.emit)(RdbItem::Element(element))
     }
 
-    fn quicklist_node(&mut self) -> io::Result<()> {
-        match self.decoder.length()? {
-            QUICKLIST_NODE_CONTAINER_PLAIN => self.element(),
-            _packed => self.compact_items(listpack, element),
+    fn read_quicklist_node(&mut self) -> io::Result<()> {
+        match self.decoder.read_length()? {
+            QUICKLIST_NODE_CONTAINER_PLAIN => self.read_element(),
+            _packed => self.read_compact_items(parse_listpack, to_element_item),
         }
     }
 
-    fn member_with_binary_score(&mut self) -> io::Result<()> {
-        let (name, score) = (self.string()?, f64::from_le_bytes(self.decoder.array()?));
+    fn read_binary_scored_member(&mut self) -> io::Result<()> {
+        let (name, score) = (self.read_string()?, f64::from_le_bytes(self.decoder.read_array()?));
         (self.emit)(RdbItem::Member { name, score: RdbScore::Binary(score) })
     }
 
-    fn member_with_text_score(&mut self) -> io::Result<()> {
-        let name = self.string()?;
-        let score = match self.decoder.array()? {
+    fn read_text_scored_member(&mut self) -> io::Result<()> {
+        let name = self.read_string()?;
+        let score = match self.decoder.read_array()? {
             [253] => b"nan".to_vec(),
             [254] => b"inf".to_vec(),
             [255] => b"-inf".to_vec(),
-            [len] => self.decoder.bytes(len.into())?,
+            [len] => self.decoder.read_bytes(len.into())?,
         };
         (self.emit)(RdbItem::Member { name, score: RdbScore::Text(score) })
     }
 
-    fn field(&mut self, expires_at_ms: u64) -> io::Result<()> {
-        let (name, value) = (self.string()?, self.string()?);
+    fn read_hash_field(&mut self, expires_at_ms: u64) -> io::Result<()> {
+        let (name, value) = (self.read_string()?, self.read_string()?);
         (self.emit)(RdbItem::Field { name, value, expires_at_ms })
     }
 
     /// Each field follows its expiry: 0 for never, 1 for `earliest_ms`, 2 for a millisecond later.
-    fn expiring_fields(&mut self, earliest_ms: u64) -> io::Result<()> {
-        self.repeat(|reader| {
-            let offset_ms = reader.decoder.length()?.checked_sub(1);
-            reader.field(offset_ms.map_or(0, |offset_ms| earliest_ms.saturating_add(offset_ms)))
+    fn read_expiring_fields(&mut self, earliest_ms: u64) -> io::Result<()> {
+        self.read_counted(|reader| {
+            let offset_ms = reader.decoder.read_length()?.checked_sub(1);
+            reader.read_hash_field(offset_ms.map_or(0, |offset_ms| earliest_ms.saturating_add(offset_ms)))
         })
     }
 
     /// The expiry follows the field: -1 for never.
-    fn valkey_field(&mut self) -> io::Result<()> {
-        let (name, value, expiry) = (self.string()?, self.string()?, self.decoder.unix_ms()?);
+    fn read_valkey_hash_field(&mut self) -> io::Result<()> {
+        let (name, value, expiry) = (self.read_string()?, self.read_string()?, self.decoder.read_unix_ms()?);
         let expires_at_ms = if expiry == u64::MAX { 0 } else { expiry };
         (self.emit)(RdbItem::Field { name, value, expires_at_ms })
     }
 }
 
-fn element([element]: [Vec<u8>; 1]) -> io::Result<RdbItem> {
+fn to_element_item([element]: [Vec<u8>; 1]) -> io::Result<RdbItem> {
     Ok(RdbItem::Element(element))
 }
 
-fn member([name, score]: [Vec<u8>; 2]) -> io::Result<RdbItem> {
+fn parse_zset_member([name, score]: [Vec<u8>; 2]) -> io::Result<RdbItem> {
     Ok(RdbItem::Member { name, score: RdbScore::Text(score) })
 }
 
-fn field([name, value]: [Vec<u8>; 2]) -> io::Result<RdbItem> {
+fn to_hash_field_item([name, value]: [Vec<u8>; 2]) -> io::Result<RdbItem> {
     Ok(RdbItem::Field { name, value, expires_at_ms: 0 })
 }
 
-fn expiring_field([name, value, expiry]: [Vec<u8>; 3]) -> io::Result<RdbItem> {
+fn parse_expiring_field([name, value, expiry]: [Vec<u8>; 3]) -> io::Result<RdbItem> {
     Ok(RdbItem::Field { name, value, expires_at_ms: parse_integer(&expiry)? })
 }

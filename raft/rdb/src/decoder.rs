@@ -25,21 +25,20 @@ pub struct StringLimits {
 
 /// A string that was read up to a limit.
 #[derive(Debug, PartialEq, Eq)]
-pub struct BoundedString {
+pub struct LengthLimitedString {
     /// All of it, or at most the beginning of one that exceeds the limit.
     pub head: Vec<u8>,
-    /// Its full length.
     pub len: u64,
 }
 
-impl BoundedString {
+impl LengthLimitedString {
     /// Whether it is within the limit.
     pub fn is_whole(&self) -> bool {
         self.head.len() as u64 == self.len
     }
 }
 
-impl From<Vec<u8>> for BoundedString {
+impl From<Vec<u8>> for LengthLimitedString {
     fn from(bytes: Vec<u8>) -> Self {
         Self { len: bytes.len() as u64, head: bytes }
     }
@@ -52,14 +51,12 @@ pub struct RdbDecoder<R> {
     pub(crate) limits: StringLimits,
 }
 
-/// What a string begins with.
 enum StringHeader {
     Length(u64),
     Encoding(u8),
 }
 
 impl RdbDecoder<&[u8]> {
-    /// Whether all input was read.
     pub fn is_empty(&self) -> bool {
         self.input.is_empty()
     }
@@ -67,83 +64,83 @@ impl RdbDecoder<&[u8]> {
 
 impl<R: Read> RdbDecoder<R> {
     /// Reads a key, a value or an item.
-    pub fn string(&mut self) -> io::Result<BoundedString> {
-        self.string_within(self.limits.string_bytes_max)
+    pub fn read_string(&mut self) -> io::Result<LengthLimitedString> {
+        self.read_string_up_to(self.limits.string_bytes_max)
     }
 
-    pub(crate) fn string_within(&mut self, bytes_max: usize) -> io::Result<BoundedString> {
-        let integer = match self.string_header()? {
+    pub(crate) fn read_string_up_to(&mut self, bytes_max: usize) -> io::Result<LengthLimitedString> {
+        let integer = match self.read_string_header()? {
             StringHeader::Length(len) => {
-                let head = self.bytes(usize::try_from(len).unwrap_or(usize::MAX).min(bytes_max))?;
+                let head = self.read_bytes(usize::try_from(len).unwrap_or(usize::MAX).min(bytes_max))?;
                 self.skip(len - head.len() as u64)?;
-                return Ok(BoundedString { head, len });
+                return Ok(LengthLimitedString { head, len });
             }
-            StringHeader::Encoding(RDB_ENC_LZF) => return self.compressed_string(bytes_max),
-            StringHeader::Encoding(RDB_ENC_INT8) => i8::from_le_bytes(self.array()?).into(),
-            StringHeader::Encoding(RDB_ENC_INT16) => i16::from_le_bytes(self.array()?).into(),
-            StringHeader::Encoding(RDB_ENC_INT32) => i32::from_le_bytes(self.array()?),
-            StringHeader::Encoding(_) => return Err(corrupt("unknown string encoding")),
+            StringHeader::Encoding(RDB_ENC_LZF) => return self.read_compressed_string(bytes_max),
+            StringHeader::Encoding(RDB_ENC_INT8) => i8::from_le_bytes(self.read_array()?).into(),
+            StringHeader::Encoding(RDB_ENC_INT16) => i16::from_le_bytes(self.read_array()?).into(),
+            StringHeader::Encoding(RDB_ENC_INT32) => i32::from_le_bytes(self.read_array()?),
+            StringHeader::Encoding(_) => return Err(corrupt_data_error("unknown string encoding")),
         };
         Ok(integer.to_string().into_bytes().into())
     }
 
-    fn compressed_string(&mut self, bytes_max: usize) -> io::Result<BoundedString> {
-        let [compressed_len, len] = self.lengths()?;
+    fn read_compressed_string(&mut self, bytes_max: usize) -> io::Result<LengthLimitedString> {
+        let [compressed_len, len] = self.read_lengths()?;
         let Some(len) = usize::try_from(len).ok().filter(|len| *len <= bytes_max) else {
             self.skip(compressed_len)?;
-            return Ok(BoundedString { head: Vec::new(), len });
+            return Ok(LengthLimitedString { head: Vec::new(), len });
         };
-        let invalid = || corrupt("a compressed string is corrupt");
+        let invalid = || corrupt_data_error("a compressed string is corrupt");
         // At worst, each byte is a literal run of its own.
         let compressed_len = usize::try_from(compressed_len).ok().filter(|it| *it <= 2 * len);
-        let compressed = self.bytes(compressed_len.ok_or_else(invalid)?)?;
-        decompress_lzf(&compressed, len).map(BoundedString::from).ok_or_else(invalid)
+        let compressed = self.read_bytes(compressed_len.ok_or_else(invalid)?)?;
+        decompress_lzf(&compressed, len).map(LengthLimitedString::from).ok_or_else(invalid)
     }
 
     pub(crate) fn skip_string(&mut self) -> io::Result<()> {
-        self.string_within(0).map(drop)
+        self.read_string_up_to(0).map(drop)
     }
 
-    fn string_header(&mut self) -> io::Result<StringHeader> {
-        let [first] = self.array()?;
+    fn read_string_header(&mut self) -> io::Result<StringHeader> {
+        let [first] = self.read_array()?;
         let low_bits = first & 0x3f;
         Ok(StringHeader::Length(match first {
             0..=0x3f => low_bits.into(),
-            0x40..=0x7f => u16::from_be_bytes([low_bits, self.array::<1>()?[0]]).into(),
-            0x80 => u32::from_be_bytes(self.array()?).into(),
-            0x81 => u64::from_be_bytes(self.array()?),
-            0x82..=0xbf => return Err(corrupt("invalid number encoding")),
+            0x40..=0x7f => u16::from_be_bytes([low_bits, self.read_array::<1>()?[0]]).into(),
+            0x80 => u32::from_be_bytes(self.read_array()?).into(),
+            0x81 => u64::from_be_bytes(self.read_array()?),
+            0x82..=0xbf => return Err(corrupt_data_error("invalid number encoding")),
             0xc0..=0xff => return Ok(StringHeader::Encoding(low_bits)),
         }))
     }
 
     /// Reads a length, which is also how Redis writes most other numbers.
-    pub(crate) fn length(&mut self) -> io::Result<u64> {
-        match self.string_header()? {
+    pub(crate) fn read_length(&mut self) -> io::Result<u64> {
+        match self.read_string_header()? {
             StringHeader::Length(length) => Ok(length),
-            StringHeader::Encoding(_) => Err(corrupt("expected a number, found a string")),
+            StringHeader::Encoding(_) => Err(corrupt_data_error("expected a number, found a string")),
         }
     }
 
-    pub(crate) fn lengths<const N: usize>(&mut self) -> io::Result<[u64; N]> {
+    pub(crate) fn read_lengths<const N: usize>(&mut self) -> io::Result<[u64; N]> {
         let mut lengths = [0; N];
         for length in &mut lengths {
-            *length = self.length()?;
+            *length = self.read_length()?;
         }
         Ok(lengths)
     }
 
-    pub(crate) fn unix_ms(&mut self) -> io::Result<u64> {
-        self.array().map(u64::from_le_bytes)
+    pub(crate) fn read_unix_ms(&mut self) -> io::Result<u64> {
+        self.read_array().map(u64::from_le_bytes)
     }
 
-    pub(crate) fn array<const N: usize>(&mut self) -> io::Result<[u8; N]> {
+    pub(crate) fn read_array<const N: usize>(&mut self) -> io::Result<[u8; N]> {
         let mut bytes = [0; N];
         self.input.read_exact(&mut bytes).map(|()| bytes)
     }
 
     /// Allocates before it reads, so the caller bounds `count`.
-    pub(crate) fn bytes(&mut self, count: usize) -> io::Result<Vec<u8>> {
+    pub(crate) fn read_bytes(&mut self, count: usize) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(count);
         self.input.by_ref().take(count as u64).read_to_end(&mut bytes)?;
         if bytes.len() < count { Err(ErrorKind::UnexpectedEof.into()) } else { Ok(bytes) }
@@ -178,11 +175,11 @@ fn decompress_lzf(mut input: &[u8], len: usize) -> Option<Vec<u8>> {
     (out.len() == len).then_some(out)
 }
 
-pub(crate) fn corrupt(what: &str) -> io::Error {
+pub(crate) fn corrupt_data_error(what: &str) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, what)
 }
 
 /// Returns the error for a collection that breaks the rules of its encoding or type.
-pub fn malformed() -> io::Error {
-    corrupt("a collection is malformed")
+pub fn malformed_collection_error() -> io::Error {
+    corrupt_data_error("a collection is malformed")
 }

@@ -2,7 +2,7 @@
 
 use bytes::BufMut;
 
-use crate::compact::{END, LISTPACK_HEADER_BYTES, backlen_bytes};
+use crate::compact::{END_MARKER, LISTPACK_HEADER_BYTES, backlen_bytes};
 
 /// Appends a length in its shortest form.
 pub fn put_length(out: &mut Vec<u8>, len: u64) {
@@ -60,7 +60,6 @@ impl ListpackBuilder {
         self.count += 1;
     }
 
-    /// Returns the entries between their header and end mark.
     pub fn finish(self) -> Vec<u8> {
         let len = LISTPACK_HEADER_BYTES + self.entries.len() + 1;
         let mut out = Vec::with_capacity(len);
@@ -68,7 +67,7 @@ impl ListpackBuilder {
         // A saturated count tells the reader to count for itself.
         out.put_u16_le(u16::try_from(self.count).unwrap_or(u16::MAX));
         out.put_slice(&self.entries);
-        out.put_u8(END);
+        out.put_u8(END_MARKER);
         out
     }
 }

@@ -11,7 +11,7 @@ use std::io::{self, Read};
 use crc::{Digest, Table};
 
 use crate::collection::CollectionEncoding;
-use crate::decoder::{BoundedString, RdbDecoder, StringLimits, corrupt};
+use crate::decoder::{LengthLimitedString, RdbDecoder, StringLimits, corrupt_data_error};
 use crate::item::RdbItem;
 use crate::payload::CRC64;
 use crate::types::{RDB_TYPE_HASH_ZIPMAP, RDB_TYPE_MODULE_2, RDB_TYPE_STRING};
@@ -44,22 +44,19 @@ pub fn is_rdb(head: &[u8]) -> bool {
         && head.get(9).is_none_or(|opcode| RDB_OPCODE_MIN <= *opcode)
 }
 
-/// A key of an RDB file.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "the names say it")]
 pub struct RdbKey {
     pub database: u64,
-    pub name: BoundedString,
+    pub name: LengthLimitedString,
     pub expires_at_ms: Option<u64>,
     pub value: RdbValue,
 }
 
-/// The value of an [`RdbKey`].
 #[derive(Debug)]
 pub enum RdbValue {
     /// Integers are in decimal.
-    String(BoundedString),
-    /// Its items come next: call [`RdbFile::read_collection`] before asking for another key.
+    String(LengthLimitedString),
+    /// Its items come next: call [`RdbFileReader::read_collection`] before asking for another key.
     Collection(CollectionEncoding),
     /// It was skipped. This is the name of its type.
     Module(String),
@@ -69,7 +66,7 @@ pub enum RdbValue {
 
 /// An RDB file that is being read.
 #[expect(missing_debug_implementations, reason = "a digest has none")]
-pub struct RdbFile<R> {
+pub struct RdbFileReader<R> {
     decoder: RdbDecoder<ChecksumReader<R>>,
     is_valkey: bool,
     version: u32,
@@ -92,20 +89,19 @@ impl<R: Read> Read for ChecksumReader<R> {
     }
 }
 
-impl<R: Read> RdbFile<R> {
+impl<R: Read> RdbFileReader<R> {
     /// Reads the header of a file that [`is_rdb`]. Reads are small, so `input` should be buffered.
     pub fn open(input: R, limits: StringLimits) -> io::Result<Self> {
         let input = ChecksumReader { input, digest: CRC64.digest(), offset: 0 };
         let mut decoder = RdbDecoder { input, limits };
-        let header: [u8; 9] = decoder.array()?;
+        let header: [u8; 9] = decoder.read_array()?;
         let is_valkey = header.starts_with(b"VALKEY");
         let digits = str::from_utf8(&header[if is_valkey { 6 } else { 5 }..]).ok();
         let version = digits.and_then(|digits| digits.parse().ok());
-        let version = version.ok_or_else(|| corrupt("its version is not a number"))?;
+        let version = version.ok_or_else(|| corrupt_data_error("its version is not a number"))?;
         Ok(Self { decoder, is_valkey, version, database: 0, is_aof_base: false })
     }
 
-    /// Returns how many bytes were read.
     pub fn offset(&self) -> u64 {
         self.decoder.input.offset
     }
@@ -114,32 +110,27 @@ impl<R: Read> RdbFile<R> {
     pub fn next_key(&mut self) -> io::Result<Option<RdbKey>> {
         let mut expires_at_ms = None;
         loop {
-            match self.decoder.array::<1>()?[0] {
-                RDB_OPCODE_EOF => return self.check_end().map(|()| None),
-                RDB_OPCODE_SELECTDB => self.database = self.decoder.length()?,
+            match self.decoder.read_array::<1>()?[0] {
+                RDB_OPCODE_EOF => return self.verify_trailer().map(|()| None),
+                RDB_OPCODE_SELECTDB => self.database = self.decoder.read_length()?,
                 RDB_OPCODE_EXPIRETIME => {
-                    let seconds = i32::from_le_bytes(self.decoder.array()?);
+                    let seconds = i32::from_le_bytes(self.decoder.read_array()?);
                     expires_at_ms = Some(i64::from(seconds) * 1_000);
                 }
                 RDB_OPCODE_EXPIRETIME_MS => {
-                    expires_at_ms = Some(i64::from_le_bytes(self.decoder.array()?));
+                    expires_at_ms = Some(i64::from_le_bytes(self.decoder.read_array()?));
                 }
                 RDB_OPCODE_AUX => {
-                    let (name, value) = (self.decoder.string()?, self.decoder.string()?);
+                    let (name, value) = (self.decoder.read_string()?, self.decoder.read_string()?);
                     let is_about_aof = matches!(&name.head[..], b"aof-base" | b"aof-preamble");
                     self.is_aof_base |= is_about_aof && value.head == b"1";
                 }
                 opcode @ RDB_OPCODE_MIN.. => self.skip_operands(opcode)?,
                 rdb_type => {
-                    let (name, value) = (self.decoder.string()?, self.value(rdb_type)?);
+                    let (name, value) = (self.decoder.read_string()?, self.read_value(rdb_type)?);
                     // A negative time has expired too.
                     let expires_at_ms = expires_at_ms.map(|ms| u64::try_from(ms).unwrap_or(0));
-                    return Ok(Some(RdbKey {
-                        database: self.database,
-                        name,
-                        expires_at_ms,
-                        value,
-                    }));
+                    return Ok(Some(RdbKey { database: self.database, name, expires_at_ms, value }));
                 }
             }
         }
@@ -154,59 +145,57 @@ impl<R: Read> RdbFile<R> {
         encoding.read(&mut self.decoder, emit)
     }
 
-    fn value(&mut self, rdb_type: u8) -> io::Result<RdbValue> {
+    fn read_value(&mut self, rdb_type: u8) -> io::Result<RdbValue> {
         match rdb_type {
-            RDB_TYPE_STRING => self.decoder.string().map(RdbValue::String),
+            RDB_TYPE_STRING => self.decoder.read_string().map(RdbValue::String),
             RDB_TYPE_MODULE_2 => {
-                let name = module_type_name(self.decoder.length()?);
+                let name = module_type_name(self.decoder.read_length()?);
                 self.skip_module_data().map(|()| RdbValue::Module(name))
             }
             RDB_TYPE_HASH_ZIPMAP => self.decoder.skip_string().map(|()| RdbValue::Zipmap),
             _ => CollectionEncoding::new(rdb_type, self.is_valkey)
                 .map(RdbValue::Collection)
-                .ok_or_else(|| corrupt(&format!("it has a value of the unknown type {rdb_type}"))),
+                .ok_or_else(|| corrupt_data_error(&format!("it has a value of the unknown type {rdb_type}"))),
         }
     }
 
     fn skip_operands(&mut self, opcode: u8) -> io::Result<()> {
         match opcode {
-            RDB_OPCODE_KEY_META if !self.is_valkey => (0..self.decoder.length()?)
+            RDB_OPCODE_KEY_META if !self.is_valkey => (0..self.decoder.read_length()?)
                 .try_for_each(|_| self.decoder.skip(4).and_then(|()| self.skip_module_data())),
-            RDB_OPCODE_SLOT_INFO => self.decoder.lengths::<3>().map(drop),
+            RDB_OPCODE_SLOT_INFO => self.decoder.read_lengths::<3>().map(drop),
             RDB_OPCODE_FUNCTION2 => self.decoder.skip_string(),
-            RDB_OPCODE_MODULE_AUX => {
-                self.decoder.lengths::<3>().and_then(|_| self.skip_module_data())
-            }
-            RDB_OPCODE_IDLE => self.decoder.length().map(drop),
+            RDB_OPCODE_MODULE_AUX => self.decoder.read_lengths::<3>().and_then(|_| self.skip_module_data()),
+            RDB_OPCODE_IDLE => self.decoder.read_length().map(drop),
             RDB_OPCODE_FREQ => self.decoder.skip(1),
-            RDB_OPCODE_RESIZEDB => self.decoder.lengths::<2>().map(drop),
-            _ => Err(corrupt(&format!("it has the unknown opcode {opcode}"))),
+            RDB_OPCODE_RESIZEDB => self.decoder.read_lengths::<2>().map(drop),
+            _ => Err(corrupt_data_error(&format!("it has the unknown opcode {opcode}"))),
         }
     }
 
     /// Each piece follows its kind: the end, two kinds of integer, a float, a double or a string.
     fn skip_module_data(&mut self) -> io::Result<()> {
         loop {
-            match self.decoder.length()? {
+            match self.decoder.read_length()? {
                 0 => return Ok(()),
-                1 | 2 => self.decoder.length().map(drop)?,
+                1 | 2 => self.decoder.read_length().map(drop)?,
                 3 => self.decoder.skip(4)?,
                 4 => self.decoder.skip(8)?,
                 5 => self.decoder.skip_string()?,
-                _ => return Err(corrupt("a module value is corrupt")),
+                _ => return Err(corrupt_data_error("a module value is corrupt")),
             }
         }
     }
 
-    fn check_end(&mut self) -> io::Result<()> {
+    fn verify_trailer(&mut self) -> io::Result<()> {
         let checksum = self.decoder.input.digest.clone().finalize();
         if CHECKSUM_VERSION_MIN <= self.version
-            && ![0, checksum].contains(&u64::from_le_bytes(self.decoder.array()?))
+            && ![0, checksum].contains(&u64::from_le_bytes(self.decoder.read_array()?))
         {
-            return Err(corrupt("its checksum does not match: it is damaged"));
+            return Err(corrupt_data_error("its checksum does not match: it is damaged"));
         }
         if self.is_aof_base || self.decoder.input.read(&mut [0])? != 0 {
-            return Err(corrupt("it is the base of an append-only file, and lacks later writes"));
+            return Err(corrupt_data_error("it is the base of an append-only file, and lacks later writes"));
         }
         Ok(())
     }

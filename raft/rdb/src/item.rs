@@ -4,14 +4,13 @@ use std::io::{self, Read};
 use std::str::FromStr;
 
 use crate::compact::CompactDecoder;
-use crate::decoder::{RdbDecoder, malformed};
+use crate::decoder::{RdbDecoder, malformed_collection_error};
 
 /// Milliseconds, and a sequence number.
-pub type StreamId = [u64; 2];
+pub type RdbStreamId = [u64; 2];
 
 /// A part of a collection. A stream has its entries, its counters, and then its groups.
 #[derive(Debug, PartialEq)]
-#[expect(missing_docs, reason = "the fields are named as in Redis's commands")]
 pub enum RdbItem {
     /// Of a list or set.
     Element(Vec<u8>),
@@ -28,16 +27,16 @@ pub enum RdbItem {
     },
     /// Its fields and values alternate, and there is at least one pair.
     StreamEntry {
-        id: StreamId,
+        id: RdbStreamId,
         fields: Vec<Vec<u8>>,
     },
     Counters(StreamCounters),
     /// `entries_read` came with Redis 7, and is all ones if Redis did not know it.
     Group {
         name: Vec<u8>,
-        last_id: StreamId,
+        last_id: RdbStreamId,
         entries_read: Option<u64>,
-        pending: Vec<Delivery>,
+        pending: Vec<RdbPendingEntry>,
     },
     /// Of the last group.
     Consumer {
@@ -45,12 +44,11 @@ pub enum RdbItem {
         seen_at_ms: u64,
     },
     /// A pending entry of the last group, which the last consumer owns.
-    ConsumerPending(StreamId),
+    ConsumerPending(RdbStreamId),
     /// A string exceeds its limit, so the next item is cut, or some are missing.
     Oversized,
 }
 
-/// A score, as it was written.
 #[derive(Debug, PartialEq)]
 pub enum RdbScore {
     /// May be NaN.
@@ -61,40 +59,35 @@ pub enum RdbScore {
 
 /// What a stream knows besides its entries and groups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the fields are named as in XINFO STREAM")]
 pub struct StreamCounters {
     pub length: u64,
-    pub last_generated_id: StreamId,
-    pub max_deleted_id: StreamId,
+    pub last_generated_id: RdbStreamId,
+    pub max_deleted_id: RdbStreamId,
     pub entries_added: u64,
 }
 
 /// An entry that a group has delivered, and that is not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the fields are those of XPENDING")]
-pub struct Delivery {
-    pub id: StreamId,
+pub struct RdbPendingEntry {
+    pub id: RdbStreamId,
     pub delivered_at_ms: u64,
     pub count: u64,
 }
 
 /// A decoder, and where its items go.
-pub(crate) struct ItemReader<'a, R> {
+pub(crate) struct RdbItemReader<'a, R> {
     pub(crate) decoder: &'a mut RdbDecoder<R>,
     pub(crate) emit: &'a mut dyn FnMut(RdbItem) -> io::Result<()>,
 }
 
-impl<R: Read> ItemReader<'_, R> {
+impl<R: Read> RdbItemReader<'_, R> {
     /// Reads a count, and that many parts.
-    pub(crate) fn repeat(
-        &mut self,
-        mut part: impl FnMut(&mut Self) -> io::Result<()>,
-    ) -> io::Result<()> {
-        (0..self.decoder.length()?).try_for_each(|_| part(self))
+    pub(crate) fn read_counted(&mut self, mut part: impl FnMut(&mut Self) -> io::Result<()>) -> io::Result<()> {
+        (0..self.decoder.read_length()?).try_for_each(|_| part(self))
     }
 
-    pub(crate) fn string(&mut self) -> io::Result<Vec<u8>> {
-        let string = self.decoder.string()?;
+    pub(crate) fn read_string(&mut self) -> io::Result<Vec<u8>> {
+        let string = self.decoder.read_string()?;
         if !string.is_whole() {
             (self.emit)(RdbItem::Oversized)?;
         }
@@ -102,16 +95,16 @@ impl<R: Read> ItemReader<'_, R> {
     }
 
     /// Reads the entries of a compact encoding, unless it is oversized.
-    pub(crate) fn compact(&mut self, decode: CompactDecoder) -> io::Result<Option<Vec<Vec<u8>>>> {
-        let string = self.decoder.string_within(self.decoder.limits.compact_bytes_max)?;
+    pub(crate) fn read_compact_entries(&mut self, decode: CompactDecoder) -> io::Result<Option<Vec<Vec<u8>>>> {
+        let string = self.decoder.read_string_up_to(self.decoder.limits.compact_bytes_max)?;
         if !string.is_whole() {
             return (self.emit)(RdbItem::Oversized).map(|()| None);
         }
-        decode(&string.head).map(Some).ok_or_else(malformed)
+        decode(&string.head).map(Some).ok_or_else(malformed_collection_error)
     }
 }
 
 /// Parses an entry of a compact encoding that must be an integer.
 pub(crate) fn parse_integer<T: FromStr>(entry: &[u8]) -> io::Result<T> {
-    str::from_utf8(entry).ok().and_then(|text| text.parse().ok()).ok_or_else(malformed)
+    str::from_utf8(entry).ok().and_then(|text| text.parse().ok()).ok_or_else(malformed_collection_error)
 }

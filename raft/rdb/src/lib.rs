@@ -24,7 +24,7 @@ mod stream;
 pub mod types;
 
 pub use collection::{CollectionEncoding, CollectionKind};
-pub use decoder::{BoundedString, RdbDecoder, StringLimits, malformed};
-pub use file::{RdbFile, RdbKey, RdbValue, SIGNATURE_BYTES, is_rdb};
-pub use item::{Delivery, RdbItem, RdbScore, StreamCounters, StreamId};
+pub use decoder::{LengthLimitedString, RdbDecoder, StringLimits, malformed_collection_error};
+pub use file::{RdbFileReader, RdbKey, RdbValue, SIGNATURE_BYTES, is_rdb};
+pub use item::{RdbItem, RdbPendingEntry, RdbScore, RdbStreamId, StreamCounters};
 pub use payload::DumpPayload;

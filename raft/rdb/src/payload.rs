@@ -13,7 +13,6 @@ pub(crate) static CRC64: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_6
 /// Valkey's own RDB versions begin here.
 const VALKEY_VERSION_MIN: u16 = 80;
 
-/// A serialized value.
 #[derive(Clone, Copy, Debug)]
 pub struct DumpPayload<'a> {
     /// The RDB version of its writer.
@@ -33,19 +32,18 @@ impl<'a> DumpPayload<'a> {
     }
 
     /// Appends the footer to a type and its value.
-    pub fn seal(mut body: Vec<u8>, version: u16) -> Vec<u8> {
+    pub fn append_footer(mut body: Vec<u8>, version: u16) -> Vec<u8> {
         body.put_u16_le(version);
         body.put_u64_le(CRC64.checksum(&body));
         body
     }
 
-    /// Whether its version is one of Valkey's own.
     pub fn is_valkey(self) -> bool {
         VALKEY_VERSION_MIN <= self.version
     }
 
     /// Returns its type, and a decoder of its value. `None`: it has only a footer.
-    pub fn value(self, limits: StringLimits) -> Option<(u8, RdbDecoder<&'a [u8]>)> {
+    pub fn type_and_decoder(self, limits: StringLimits) -> Option<(u8, RdbDecoder<&'a [u8]>)> {
         let (rdb_type, input) = self.body.split_first()?;
         Some((*rdb_type, RdbDecoder { input, limits }))
     }

@@ -12,36 +12,36 @@
 
 use std::io::{self, Read};
 
-use crate::compact::listpack;
-use crate::decoder::malformed;
-use crate::item::{Delivery, ItemReader, RdbItem, StreamCounters, StreamId, parse_integer};
+use crate::compact::parse_listpack;
+use crate::decoder::malformed_collection_error;
+use crate::item::{RdbItem, RdbItemReader, RdbPendingEntry, RdbStreamId, StreamCounters, parse_integer};
 use crate::types::*;
 
 const STREAM_ITEM_FLAG_DELETED: u64 = 1;
 const STREAM_ITEM_FLAG_SAMEFIELDS: u64 = 2;
 
-pub(crate) fn read(reader: &mut ItemReader<'_, impl Read>, rdb_type: u8) -> io::Result<()> {
-    reader.repeat(node)?;
-    let (length, last_generated_id) = (reader.decoder.length()?, reader.decoder.lengths()?);
+pub(crate) fn read_stream(reader: &mut RdbItemReader<'_, impl Read>, rdb_type: u8) -> io::Result<()> {
+    reader.read_counted(read_stream_node)?;
+    let (length, last_generated_id) = (reader.decoder.read_length()?, reader.decoder.read_lengths()?);
     let (mut max_deleted_id, mut entries_added) = ([0, 0], length);
     if RDB_TYPE_STREAM_LISTPACKS_2 <= rdb_type {
-        let _first_id: StreamId = reader.decoder.lengths()?;
-        (max_deleted_id, entries_added) = (reader.decoder.lengths()?, reader.decoder.length()?);
+        let _first_id: RdbStreamId = reader.decoder.read_lengths()?;
+        (max_deleted_id, entries_added) = (reader.decoder.read_lengths()?, reader.decoder.read_length()?);
     }
     let counters = StreamCounters { length, last_generated_id, max_deleted_id, entries_added };
     (reader.emit)(RdbItem::Counters(counters))?;
-    reader.repeat(|reader| group(reader, rdb_type))?;
+    reader.read_counted(|reader| read_consumer_group(reader, rdb_type))?;
     if RDB_TYPE_STREAM_LISTPACKS_4 <= rdb_type {
-        skip_producers(reader)?;
+        skip_producer_ids(reader)?;
     }
     Ok(())
 }
 
-fn node(reader: &mut ItemReader<'_, impl Read>) -> io::Result<()> {
-    let [master_ms, master_sequence] = raw_id(&reader.string()?)?;
-    let Some(entries) = reader.compact(listpack)? else { return Ok(()) };
+fn read_stream_node(reader: &mut RdbItemReader<'_, impl Read>) -> io::Result<()> {
+    let [master_ms, master_sequence] = decode_stream_id(&reader.read_string()?)?;
+    let Some(entries) = reader.read_compact_entries(parse_listpack)? else { return Ok(()) };
     let mut entries = entries.iter();
-    let mut next = || entries.next().ok_or_else(malformed);
+    let mut next = || entries.next().ok_or_else(malformed_collection_error);
     // A sequence number may be lower than that of the master id.
     let integer = |entry: &Vec<u8>| parse_integer(entry).map(i64::cast_unsigned);
     let (_live, _deleted) = (next()?, next()?);
@@ -64,7 +64,7 @@ fn node(reader: &mut ItemReader<'_, impl Read>) -> io::Result<()> {
             continue;
         }
         if fields.is_empty() {
-            return Err(malformed());
+            return Err(malformed_collection_error());
         }
         let id = [master_ms.wrapping_add(ms), master_sequence.wrapping_add(sequence)];
         (reader.emit)(RdbItem::StreamEntry { id, fields: fields.into_iter().cloned().collect() })?;
@@ -72,48 +72,44 @@ fn node(reader: &mut ItemReader<'_, impl Read>) -> io::Result<()> {
     Ok(())
 }
 
-fn group(reader: &mut ItemReader<'_, impl Read>, rdb_type: u8) -> io::Result<()> {
-    let (name, last_id) = (reader.string()?, reader.decoder.lengths()?);
+fn read_consumer_group(reader: &mut RdbItemReader<'_, impl Read>, rdb_type: u8) -> io::Result<()> {
+    let (name, last_id) = (reader.read_string()?, reader.decoder.read_lengths()?);
     let has_entries_read = RDB_TYPE_STREAM_LISTPACKS_2 <= rdb_type;
-    let entries_read = has_entries_read.then(|| reader.decoder.length()).transpose()?;
+    let entries_read = has_entries_read.then(|| reader.decoder.read_length()).transpose()?;
     let mut pending = Vec::new();
-    reader.repeat(|ItemReader { decoder, .. }| {
-        let id = raw_id(&decoder.array::<16>()?)?;
-        pending.push(Delivery {
-            id,
-            delivered_at_ms: decoder.unix_ms()?,
-            count: decoder.length()?,
-        });
+    reader.read_counted(|RdbItemReader { decoder, .. }| {
+        let id = decode_stream_id(&decoder.read_array::<16>()?)?;
+        pending.push(RdbPendingEntry { id, delivered_at_ms: decoder.read_unix_ms()?, count: decoder.read_length()? });
         Ok(())
     })?;
     (reader.emit)(RdbItem::Group { name, last_id, entries_read, pending })?;
-    reader.repeat(|reader| {
-        let (name, seen_at_ms) = (reader.string()?, reader.decoder.unix_ms()?);
+    reader.read_counted(|reader| {
+        let (name, seen_at_ms) = (reader.read_string()?, reader.decoder.read_unix_ms()?);
         if RDB_TYPE_STREAM_LISTPACKS_3 <= rdb_type {
-            let _active_at_ms = reader.decoder.unix_ms()?;
+            let _active_at_ms = reader.decoder.read_unix_ms()?;
         }
         (reader.emit)(RdbItem::Consumer { name, seen_at_ms })?;
-        reader.repeat(|reader| {
-            let id = raw_id(&reader.decoder.array::<16>()?)?;
+        reader.read_counted(|reader| {
+            let id = decode_stream_id(&reader.decoder.read_array::<16>()?)?;
             (reader.emit)(RdbItem::ConsumerPending(id))
         })
     })
 }
 
 /// Skips what Redis remembers to detect repeated entries: `XADD` has no such option here.
-fn skip_producers(reader: &mut ItemReader<'_, impl Read>) -> io::Result<()> {
-    reader.decoder.lengths::<2>()?;
-    reader.repeat(|reader| {
+fn skip_producer_ids(reader: &mut RdbItemReader<'_, impl Read>) -> io::Result<()> {
+    reader.decoder.read_lengths::<2>()?;
+    reader.read_counted(|reader| {
         reader.decoder.skip_string()?;
-        reader.repeat(|reader| {
+        reader.read_counted(|reader| {
             reader.decoder.skip_string()?;
-            reader.decoder.lengths::<2>().map(drop)
+            reader.decoder.read_lengths::<2>().map(drop)
         })
     })?;
-    reader.decoder.lengths::<2>().map(drop)
+    reader.decoder.read_lengths::<2>().map(drop)
 }
 
-fn raw_id(bytes: &[u8]) -> io::Result<StreamId> {
-    let (&[ms, sequence], []) = bytes.as_chunks() else { return Err(malformed()) };
+fn decode_stream_id(bytes: &[u8]) -> io::Result<RdbStreamId> {
+    let (&[ms, sequence], []) = bytes.as_chunks() else { return Err(malformed_collection_error()) };
     Ok([ms, sequence].map(u64::from_be_bytes))
 }

@@ -13,10 +13,10 @@ fn valid_values() -> impl Iterator<Item = Vec<u8>> {
     })
 }
 
-fn read(body: &[u8]) -> Option<Vec<RdbItem>> {
-    let sealed = DumpPayload::seal(body.to_vec(), 12);
+fn decode_items(body: &[u8]) -> Option<Vec<RdbItem>> {
+    let sealed = DumpPayload::append_footer(body.to_vec(), 12);
     let payload = DumpPayload::parse(&sealed).filter(|it| it.is_intact).expect("it was sealed");
-    let (rdb_type, mut decoder) = payload.value(LIMITS)?;
+    let (rdb_type, mut decoder) = payload.type_and_decoder(LIMITS)?;
     let mut items = Vec::new();
     let collect = |item| {
         items.push(item);
@@ -29,10 +29,10 @@ fn read(body: &[u8]) -> Option<Vec<RdbItem>> {
 #[test]
 fn a_value_is_read_only_if_it_is_complete() {
     for value in valid_values() {
-        let items = read(&value).unwrap_or_else(|| panic!("{value:02x?} is valid"));
+        let items = decode_items(&value).unwrap_or_else(|| panic!("{value:02x?} is valid"));
         assert!(!items.is_empty() && !items.contains(&RdbItem::Oversized), "{items:?}");
         for len in 0..value.len() {
-            assert_eq!(read(&value[..len]), None, "{len} bytes of {value:02x?}");
+            assert_eq!(decode_items(&value[..len]), None, "{len} bytes of {value:02x?}");
         }
     }
 }
@@ -57,12 +57,9 @@ fn damaged_values_are_accepted_and_refused_as_before() {
                 let byte = [0, 1, 2, 0x40, 0x80, 0x81, 0xc3, 0xff, random(256)][random(9)];
                 value[at] = u8::try_from(byte).expect("a byte");
             }
-            item_counts.push(read(&value).map_or(0, |items| 1 + items.len().to_le_bytes()[0]));
+            item_counts.push(decode_items(&value).map_or(0, |items| 1 + items.len().to_le_bytes()[0]));
         }
     }
     let accepted = item_counts.iter().filter(|count| **count != 0).count();
-    assert_eq!(
-        (accepted, Crc::<u32>::new(&CRC_32_ISCSI).checksum(&item_counts)),
-        (21_059, 2_616_453_550)
-    );
+    assert_eq!((accepted, Crc::<u32>::new(&CRC_32_ISCSI).checksum(&item_counts)), (21_059, 2_616_453_550));
 }

@@ -12,16 +12,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use steadfast_codec::types::{NodeId, Release};
+use steadfast_codec::types::{NodeId, ReleaseVersion};
 use tokio::time::Instant;
 
-use crate::replica::Timers;
-use crate::snapshot::Snapshots;
+use crate::replica::RaftTimers;
+use crate::snapshot::SnapshotStore;
 use crate::sys::clock::Clock;
 use crate::sys::disk::Disk;
-use crate::sys::net::{Address, Net};
-use crate::sys::runtime::Threads;
-use crate::transport::token::Token;
+use crate::sys::net::{PeerAddress, PeerNetwork};
+use crate::sys::runtime::RuntimeThreads;
+use crate::transport::token::ClusterToken;
 
 pub mod api;
 pub(crate) mod context;
@@ -29,33 +29,30 @@ pub mod directory;
 pub mod leaders;
 pub mod replicas;
 
-/// The version of this program.
-pub(crate) const BUILD: &str = env!("CARGO_PKG_VERSION");
+pub(crate) const BUILD_VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// A node's configuration. Membership is not part of it: that is replicated state.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// The data directory.
     pub data: PathBuf,
     /// Where to listen for peers.
-    pub peer_listen: Address,
+    pub peer_listen: PeerAddress,
     /// Where peers reach this node.
-    pub peer_advertise: Address,
-    /// Where clients reach this node: a URL, told to the peers.
+    pub peer_advertise: PeerAddress,
+    /// The client URL advertised to peers.
     pub http_advertise: String,
     /// Where to look for peers that have moved: any nodes, or names that resolve to several.
-    pub seeds: Vec<Address>,
+    pub seeds: Vec<PeerAddress>,
     /// The failure domain of this node; empty for none. `None`: keep the last one.
     pub zone: Option<String>,
     /// The secret that the nodes of the cluster share.
-    pub token: Token,
-    /// Timers, sizes and bounds.
-    pub settings: Settings,
+    pub token: ClusterToken,
+    pub settings: NodeSettings,
 }
 
-/// Timers, sizes and bounds of a node. The defaults suit a real cluster.
+/// Timers, sizes and limits of a node. The defaults suit a real cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
+pub struct NodeSettings {
     /// Time between a leader's heartbeats. Default: 100 ms.
     pub heartbeat: Duration,
     /// Shortest time without a leader before a follower campaigns. Default: 400 ms.
@@ -68,44 +65,40 @@ pub struct Settings {
     pub segments_max: usize,
     /// Bytes of log entries kept in memory.
     pub log_memory_bytes_max: u64,
-    /// Bytes of state past which writes that grow it are refused. `None`: no bound.
+    /// Bytes of state past which writes that grow it are refused. `None`: no limit.
     pub memory_bytes_max: Option<u64>,
 }
 
-impl Settings {
-    pub(crate) fn timers(&self) -> Timers {
+impl NodeSettings {
+    pub(crate) fn timers(&self) -> RaftTimers {
         let Self { heartbeat, election_min, election_max, .. } = *self;
-        Timers { heartbeat, election_min, election_max }
+        RaftTimers { heartbeat, election_min, election_max }
     }
 }
 
 /// The I/O that simulations replace, and the threads to run on.
 #[derive(Clone, Debug)]
-pub struct Seams {
-    /// Time.
+pub struct NodeIo {
     pub clock: Arc<dyn Clock>,
-    /// Bytes on disk.
     pub disk: Arc<dyn Disk>,
-    /// Streams to peers.
-    pub net: Arc<dyn Net>,
-    /// Snapshots.
-    pub snapshots: Arc<dyn Snapshots>,
+    pub net: Arc<dyn PeerNetwork>,
+    pub snapshots: Arc<dyn SnapshotStore>,
     /// Where shards and connections of clients run.
-    pub threads: Threads,
+    pub threads: RuntimeThreads,
 }
 
 /// Why a node did not start. Nothing was changed on disk unless the text says so.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct StartError(pub String);
+pub struct NodeStartError(pub String);
 
-impl From<std::io::Error> for StartError {
+impl From<std::io::Error> for NodeStartError {
     fn from(error: std::io::Error) -> Self {
         Self(format!("startup was interrupted: {error}"))
     }
 }
 
-impl Default for Settings {
+impl Default for NodeSettings {
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(100),
@@ -119,17 +112,16 @@ impl Default for Settings {
     }
 }
 
-/// Returns the release of this build.
-pub(crate) fn own_release() -> Release {
-    Release::of(BUILD).expect("a version has numbers")
+pub(crate) fn build_release() -> ReleaseVersion {
+    ReleaseVersion::parse(BUILD_VERSION).expect("a version has numbers")
 }
 
 /// Whether an age is known and below `max`.
-pub(crate) fn within(ms_ago: Option<u64>, max: Duration) -> bool {
+pub(crate) fn is_age_within(ms_ago: Option<u64>, max: Duration) -> bool {
     ms_ago.is_some_and(|ms| Duration::from_millis(ms) < max)
 }
 
-pub(crate) fn join_ids(nodes: &[NodeId]) -> String {
+pub(crate) fn format_node_ids(nodes: &[NodeId]) -> String {
     nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 

@@ -14,25 +14,25 @@ use futures_util::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder};
 use steadfast_codec::limits;
 use steadfast_codec::types::LogTime;
-use steadfast_state::entry::reply::Reply;
-use steadfast_state::machine::Applied;
+use steadfast_state::entry::reply::CommandReply;
+use steadfast_state::machine::ApplyOutcome;
 use tokio::time::Instant;
 
-use super::content::{Committed, Content};
-use super::machine::{Machine, Progress};
-use super::types::Types;
+use super::content::{CommittedEntry, ReplicaContent};
+use super::machine::{ApplyProgress, StateMachineAdapter};
+use super::types::OpenraftTypeConfig;
 use crate::mutant::Mutant;
 
 /// Most entries taken from openraft at once. Kept small, because space for this many is allocated each time.
 const BATCH_ENTRIES_MAX: usize = 32;
 
-/// An entry, and on the leader who waits for its replies.
-type Pending = (Committed, Option<ApplyResponder<Types>>);
+/// An entry and, on the leader, the responder that waits for its replies.
+type EntryToApply = (CommittedEntry, Option<ApplyResponder<OpenraftTypeConfig>>);
 
-impl Machine {
+impl StateMachineAdapter {
     pub(super) async fn apply_all(
         &self,
-        entries: impl Stream<Item = io::Result<EntryResponder<Types>>> + Unpin,
+        entries: impl Stream<Item = io::Result<EntryResponder<OpenraftTypeConfig>>> + Unpin,
     ) -> io::Result<()> {
         let mut batches = entries.ready_chunks(BATCH_ENTRIES_MAX);
         let mut steps = 0;
@@ -43,8 +43,8 @@ impl Machine {
                     steps = 0;
                     tokio::task::yield_now().await;
                 }
-                if let Some(slow) = self.apply_quick(&mut batch, &mut steps)? {
-                    Box::pin(self.apply_slow(slow)).await?;
+                if let Some(slow) = self.apply_fast_entries(&mut batch, &mut steps)? {
+                    Box::pin(self.apply_slow_entry(slow)).await?;
                 }
             }
         }
@@ -52,69 +52,69 @@ impl Machine {
     }
 
     /// Applies entries in place until `steps` has used up the budget. Returns the next entry if it is slow.
-    fn apply_quick(
+    fn apply_fast_entries(
         &self,
-        batch: &mut impl ExactSizeIterator<Item = io::Result<EntryResponder<Types>>>,
+        batch: &mut impl ExactSizeIterator<Item = io::Result<EntryResponder<OpenraftTypeConfig>>>,
         steps: &mut u64,
-    ) -> io::Result<Option<Pending>> {
-        let (mut answers, mut slow) = (Vec::with_capacity(batch.len()), None);
-        let (mut content, began) = (self.replica.write(), Instant::now());
+    ) -> io::Result<Option<EntryToApply>> {
+        let (mut responses, mut slow) = (Vec::with_capacity(batch.len()), None);
+        let (mut content, began) = (self.replica.write_content(), Instant::now());
         while *steps < limits::QUICK_STEPS_MAX
             && let Some(item) = batch.next()
         {
-            let (committed, responder) = self.decode(item?)?;
-            if Mutant::SnapshotMissesLast.is_on() {
-                self.snapshots.remember_before(content.state.clone());
+            let (committed, responder) = self.decode_entry(item?)?;
+            if Mutant::SnapshotMissesLast.is_enabled() {
+                self.snapshots.mutant_save_previous_state(content.state.clone());
             }
-            let entry_steps = committed.entry().map_or(1, |entry| content.state.steps(entry));
+            let entry_steps = committed.state_entry().map_or(1, |entry| content.state.estimate_steps(entry));
             if limits::QUICK_STEPS_MAX < entry_steps {
                 slow = Some((committed, responder));
                 break;
             }
             *steps += entry_steps;
-            let Applied { replies, changes } = content.apply(&committed);
-            self.replica.announce(&committed, &content, changes);
-            answers.extend(responder.map(|responder| (responder, replies)));
+            let ApplyOutcome { replies, changes } = content.decode_and_apply(&committed);
+            self.replica.notify_changes(&committed, &content, changes);
+            responses.extend(responder.map(|responder| (responder, replies)));
         }
-        let progress = Progress::of(&content);
+        let progress = ApplyProgress::from_content(&content);
         // Unlock first: waiters lock the content while they hold the progress value.
         drop(content);
-        self.finish(progress, began, answers);
+        self.publish_and_respond(progress, began, responses);
         Ok(slow)
     }
 
-    async fn apply_slow(&self, (committed, responder): Pending) -> io::Result<()> {
+    async fn apply_slow_entry(&self, (committed, responder): EntryToApply) -> io::Result<()> {
         let (replica, began) = (Arc::clone(&self.replica), Instant::now());
         // Only this task changes the content, so the copy stays current.
-        let mut content: Content = replica.read().clone();
+        let mut content: ReplicaContent = replica.read_content().clone();
         let apply = move || {
-            let Applied { replies, changes } = content.apply(&committed);
-            let before = std::mem::replace(&mut *replica.write(), content.clone());
-            replica.announce(&committed, &content, changes);
-            Ok::<_, io::Error>((Progress::of(&content), replies, before))
+            let ApplyOutcome { replies, changes } = content.decode_and_apply(&committed);
+            let before = std::mem::replace(&mut *replica.write_content(), content.clone());
+            replica.notify_changes(&committed, &content, changes);
+            Ok::<_, io::Error>((ApplyProgress::from_content(&content), replies, before))
         };
-        let (progress, replies, before) = self.replica.thread().run(apply).await?;
-        self.replica.thread().discard(before);
-        self.finish(progress, began, responder.map(|responder| (responder, replies)));
+        let (progress, replies, before) = self.replica.blocking_thread().run(apply).await?;
+        self.replica.blocking_thread().drop_in_background(before);
+        self.publish_and_respond(progress, began, responder.map(|responder| (responder, replies)));
         Ok(())
     }
 
     /// Halts the replica at an entry that this build does not know.
-    fn decode(&self, (entry, responder): EntryResponder<Types>) -> io::Result<Pending> {
-        let stamp = Mutant::WallClockInApply.is_on().then(|| LogTime(self.time.clock().wall_ms()));
-        let committed = Committed::decode(entry.log_id, entry.payload, stamp);
+    fn decode_entry(&self, (entry, responder): EntryResponder<OpenraftTypeConfig>) -> io::Result<EntryToApply> {
+        let stamp = Mutant::WallClockInApply.is_enabled().then(|| LogTime(self.time.system_clock().wall_ms()));
+        let committed = CommittedEntry::decode(entry.log_id, entry.payload, stamp);
         Ok((committed.map_err(|error| self.replica.halt(error.to_string()))?, responder))
     }
 
-    fn finish(
+    fn publish_and_respond(
         &self,
-        progress: Progress,
+        progress: ApplyProgress,
         began: Instant,
-        answers: impl IntoIterator<Item = (ApplyResponder<Types>, Vec<Reply>)>,
+        responses: impl IntoIterator<Item = (ApplyResponder<OpenraftTypeConfig>, Vec<CommandReply>)>,
     ) {
         self.replica.apply_seconds.observe(began.elapsed().as_secs_f64());
         self.time.observe_applied(progress.now);
-        self.replica.publish(progress);
-        answers.into_iter().for_each(|(responder, replies)| responder.send(replies));
+        self.replica.publish_progress(progress);
+        responses.into_iter().for_each(|(responder, replies)| responder.send(replies));
     }
 }

@@ -6,104 +6,99 @@ use openraft::StoredMembership;
 use openraft::entry::EntryPayload;
 use steadfast_codec::DecodeError;
 use steadfast_codec::types::{LogPosition, LogTime};
-use steadfast_state::entry::{Command, Entry, codec};
-use steadfast_state::machine::release::Unsupported;
-use steadfast_state::machine::{Applied, State};
+use steadfast_state::entry::{CommandEntry, LogCommand, codec};
+use steadfast_state::machine::release::UnsupportedCommand;
+use steadfast_state::machine::{ApplyOutcome, ShardStateMachine};
 
-use super::types::{EncodedEntry, RaftLogId, Types, position};
+use super::types::{EncodedEntry, OpenraftTypeConfig, RaftLogId, to_log_position};
 
-/// openraft's membership, with the entry that set it.
-pub type Membership = openraft::type_config::alias::StoredMembershipOf<Types>;
+pub type AppliedMembership = openraft::type_config::alias::StoredMembershipOf<OpenraftTypeConfig>;
 
-/// A replica's content: the state and its log position.
 #[derive(Clone, Debug, Default)]
-pub struct Content {
-    /// The keys and values.
-    pub state: State,
+pub struct ReplicaContent {
+    pub state: ShardStateMachine,
     /// The last entry that `state` reflects.
     pub position: Option<LogPosition>,
     /// The membership in effect at that position.
-    pub membership: Membership,
+    pub membership: AppliedMembership,
 }
 
-/// A committed entry, decoded.
 #[derive(Debug)]
-pub(super) struct Committed {
+pub(super) struct CommittedEntry {
     id: RaftLogId,
-    change: Change,
+    change: CommittedPayload,
 }
 
 #[derive(Debug)]
-enum Change {
-    None,
-    Membership(Membership),
-    State(Entry),
+enum CommittedPayload {
+    Blank,
+    Membership(AppliedMembership),
+    State(CommandEntry),
 }
 
 /// An entry that is corrupt or unknown to this release.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unreadable {
+pub(super) enum UnreadableEntryError {
     #[error("entry {0} cannot be read: {1}")]
     Malformed(LogPosition, DecodeError),
     #[error("entry {0} cannot be applied: {1}")]
-    Unsupported(LogPosition, Unsupported),
+    Unsupported(LogPosition, UnsupportedCommand),
 }
 
-impl From<Unreadable> for io::Error {
-    fn from(unreadable: Unreadable) -> Self {
+impl From<UnreadableEntryError> for io::Error {
+    fn from(unreadable: UnreadableEntryError) -> Self {
         let kind = match unreadable {
-            Unreadable::Unsupported(..)
-            | Unreadable::Malformed(
-                _,
-                DecodeError::UnknownVersion { .. } | DecodeError::UnknownTag { .. },
-            ) => io::ErrorKind::Unsupported,
-            Unreadable::Malformed(..) => io::ErrorKind::InvalidData,
+            UnreadableEntryError::Unsupported(..)
+            | UnreadableEntryError::Malformed(_, DecodeError::UnknownVersion { .. } | DecodeError::UnknownTag { .. }) => {
+                io::ErrorKind::Unsupported
+            }
+            UnreadableEntryError::Malformed(..) => io::ErrorKind::InvalidData,
         };
         Self::new(kind, unreadable)
     }
 }
 
-impl Committed {
+impl CommittedEntry {
     /// `stamp`: a mutant's override of the entry's timestamp.
     pub(super) fn decode(
         id: RaftLogId,
-        payload: Payload,
+        payload: RaftPayload,
         stamp: Option<LogTime>,
-    ) -> Result<Self, Unreadable> {
+    ) -> Result<Self, UnreadableEntryError> {
         let change = match payload {
-            EntryPayload::Blank => Change::None,
+            EntryPayload::Blank => CommittedPayload::Blank,
             EntryPayload::Membership(membership) => {
-                Change::Membership(StoredMembership::new(Some(id), membership))
+                CommittedPayload::Membership(StoredMembership::new(Some(id), membership))
             }
             EntryPayload::Normal(EncodedEntry(bytes)) => {
-                let entry = codec::decode(&bytes)
-                    .map_err(|error| Unreadable::Malformed(position(&id), error))?;
-                let supported = entry.commands.iter().try_for_each(Command::check_supported);
-                supported.map_err(|error| Unreadable::Unsupported(position(&id), error))?;
-                Change::State(Entry { stamp: stamp.unwrap_or(entry.stamp), ..entry })
+                let entry = codec::decode_entry(&bytes)
+                    .map_err(|error| UnreadableEntryError::Malformed(to_log_position(&id), error))?;
+                let supported = entry.commands.iter().try_for_each(LogCommand::check_supported);
+                supported.map_err(|error| UnreadableEntryError::Unsupported(to_log_position(&id), error))?;
+                CommittedPayload::State(CommandEntry { stamp: stamp.unwrap_or(entry.stamp), ..entry })
             }
         };
         Ok(Self { id, change })
     }
 
     pub(super) fn position(&self) -> LogPosition {
-        position(&self.id)
+        to_log_position(&self.id)
     }
 
-    /// Returns what it asks of the state, if anything.
-    pub(super) fn entry(&self) -> Option<&Entry> {
-        if let Change::State(entry) = &self.change { Some(entry) } else { None }
+    /// `Blank` for a blank or membership entry.
+    pub(super) fn state_entry(&self) -> Option<&CommandEntry> {
+        if let CommittedPayload::State(entry) = &self.change { Some(entry) } else { None }
     }
 }
 
-impl Content {
-    pub(super) fn apply(&mut self, committed: &Committed) -> Applied {
-        if let Change::Membership(membership) = &committed.change {
+impl ReplicaContent {
+    pub(super) fn decode_and_apply(&mut self, committed: &CommittedEntry) -> ApplyOutcome {
+        if let CommittedPayload::Membership(membership) = &committed.change {
             self.membership.clone_from(membership);
         }
         self.position = Some(committed.position());
-        committed.entry().map(|entry| self.state.apply(entry)).unwrap_or_default()
+        committed.state_entry().map(|entry| self.state.apply(entry)).unwrap_or_default()
     }
 }
 
-type Payload = <Types as openraft::RaftTypeConfig>::Payload;
+type RaftPayload = <OpenraftTypeConfig as openraft::RaftTypeConfig>::Payload;

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use steadfast_codec::limits;
-use steadfast_state::entry::namespace::Namespaces;
+use steadfast_state::entry::namespace::NamespaceTable;
 
 use super::Shard;
 
-/// What a shard has done since the node started.
+/// Counts since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct ShardStats {
     /// Entries proposed.
     pub entries: u64,
     /// Commands in them.
@@ -28,17 +28,14 @@ pub struct Counts {
     pub hits: u64,
     /// Those that were misses.
     pub misses: u64,
-    /// Changes of leader that the replica saw.
     pub leader_changes: u64,
-    /// Keys evicted by this replica.
     pub evicted: u64,
-    /// Keys expired by this replica.
     pub expired: u64,
 }
 
 /// Histograms of entries and rounds since the node started.
 #[derive(Clone, Debug)]
-pub struct Histograms {
+pub(crate) struct ShardHistograms {
     /// Commands in an entry.
     pub entry_commands: Histogram,
     /// Seconds that an entry's first command was queued.
@@ -50,27 +47,26 @@ pub struct Histograms {
 }
 
 /// Returns a histogram of times: from 0.1 ms, doubling, to 13 s.
-pub(super) fn seconds() -> Histogram {
+pub(super) fn new_latency_histogram() -> Histogram {
     Histogram::new(exponential_buckets(0.000_1, 2.0, 18))
 }
 
-impl Default for Histograms {
+impl Default for ShardHistograms {
     fn default() -> Self {
         let commands = std::iter::successors(Some(1), |count| Some(2 * count));
         let commands = commands.take_while(|&count| count <= limits::ENTRY_COMMANDS_MAX);
         Self {
             entry_commands: Histogram::new(commands.map(|count| count as f64)),
-            queue_seconds: seconds(),
-            entry_seconds: seconds(),
-            round_seconds: seconds(),
+            queue_seconds: new_latency_histogram(),
+            entry_seconds: new_latency_histogram(),
+            round_seconds: new_latency_histogram(),
         }
     }
 }
 
-/// Counts.
 #[derive(Debug, Default)]
-pub struct Counting {
-    histograms: Histograms,
+pub(crate) struct ShardCounters {
+    histograms: ShardHistograms,
     entries: AtomicU64,
     commands: AtomicU64,
     rounds: AtomicU64,
@@ -82,48 +78,43 @@ pub struct Counting {
     namespace_reads: Mutex<BTreeMap<String, (u64, u64)>>,
 }
 
-impl Counting {
-    /// Counts an entry with this many commands.
-    pub fn proposed(&self, commands: usize) {
+impl ShardCounters {
+    pub(crate) fn record_proposal(&self, commands: usize) {
         self.entries.fetch_add(1, Ordering::Relaxed);
         self.commands.fetch_add(commands as u64, Ordering::Relaxed);
         self.histograms.entry_commands.observe(commands as f64);
     }
 
-    /// Counts how long the first command of an entry waited for it.
-    pub fn queued(&self, waited: Duration) {
+    pub(crate) fn record_queue_time(&self, waited: Duration) {
         self.histograms.queue_seconds.observe(waited.as_secs_f64());
     }
 
-    /// Records the time from an entry's proposal to its apply.
-    pub fn applied(&self, after: Duration) {
+    pub(crate) fn record_apply_latency(&self, after: Duration) {
         self.histograms.entry_seconds.observe(after.as_secs_f64());
     }
 
-    /// Records the duration of a finished round.
-    pub fn confirmed(&self, after: Duration) {
+    pub(crate) fn record_round_duration(&self, after: Duration) {
         self.histograms.round_seconds.observe(after.as_secs_f64());
     }
 
     /// Returns the histograms: clones share state.
-    pub fn histograms(&self) -> &Histograms {
+    pub(crate) fn histograms(&self) -> &ShardHistograms {
         &self.histograms
     }
 
     /// Counts a round shared by `reads` reads.
-    pub fn confirming(&self, reads: usize) {
+    pub(crate) fn record_read_round(&self, reads: usize) {
         self.rounds.fetch_add(1, Ordering::Relaxed);
         self.reads.fetch_add(reads as u64, Ordering::Relaxed);
     }
 
-    /// Counts read results and the misses among them.
-    pub fn found(&self, answers: u64, misses: u64) {
-        self.hits.fetch_add(answers - misses, Ordering::Relaxed);
+    pub(crate) fn record_lookups(&self, responses: u64, misses: u64) {
+        self.hits.fetch_add(responses - misses, Ordering::Relaxed);
         self.misses.fetch_add(misses, Ordering::Relaxed);
     }
 
     /// Counts a hit or a miss for the namespace at `index`.
-    pub fn found_in_namespace(&self, namespaces: &Namespaces, index: usize, is_hit: bool) {
+    pub(crate) fn record_namespace_lookup(&self, namespaces: &NamespaceTable, index: usize, is_hit: bool) {
         let (name, mut counts) = (&namespaces.list()[index].name, self.namespace_reads());
         if let Some((hits, misses)) = counts.get_mut(name) {
             *(if is_hit { hits } else { misses }) += 1;
@@ -135,19 +126,17 @@ impl Counting {
     }
 
     /// Returns hits and misses by the name of the namespace.
-    pub fn namespace_reads(&self) -> MutexGuard<'_, BTreeMap<String, (u64, u64)>> {
+    pub(crate) fn namespace_reads(&self) -> MutexGuard<'_, BTreeMap<String, (u64, u64)>> {
         self.namespace_reads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts a round that fell back to openraft.
-    pub fn fell_back(&self) {
+    pub(crate) fn record_fallback(&self) {
         self.fallbacks.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Returns the counts.
-    pub fn read(&self) -> Counts {
+    pub(crate) fn to_stats(&self) -> ShardStats {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        Counts {
+        ShardStats {
             entries: read(&self.entries),
             commands: read(&self.commands),
             rounds: read(&self.rounds),
@@ -156,16 +145,16 @@ impl Counting {
             hits: read(&self.hits),
             misses: read(&self.misses),
             leader_changes: read(&self.leader_changes),
-            ..Counts::default()
+            ..ShardStats::default()
         }
     }
 }
 
-/// Counts changes of leader until the shard stops.
-pub async fn leader_changes(shard: Shard) {
+/// Runs until the shard stops.
+pub(crate) async fn count_leader_changes(shard: Shard) {
     let mut leader = shard.leadership().leader;
     loop {
-        shard.leadership_changed().await;
+        shard.wait_leadership_change().await;
         let now = shard.leadership().leader;
         if now.is_some() && now != leader {
             leader = now;

@@ -16,29 +16,27 @@ use steadfast_codec::limits;
 use tokio::sync::oneshot;
 
 use super::rpc::{PayloadKind, join_entry, split_entry};
-use super::types::{RaftEntry, RaftLogId, RaftVote, Types, log_id, position, raft_vote, vote};
-use crate::wal::{GroupLog, LogEntry, Payload};
+use super::types::{
+    OpenraftTypeConfig, RaftEntry, RaftLogId, RaftVote, from_raft_vote, to_log_position, to_raft_log_id, to_raft_vote,
+};
+use crate::wal::{GroupLog, LogEntry, WalEntryPayload};
 
 /// One group's log, given to openraft.
 #[derive(Clone, Debug)]
-pub struct RaftLog(pub GroupLog);
+pub(crate) struct RaftLogStore(pub GroupLog);
 
-/// Most bytes of entries that are read at once.
-const PIECE_BYTES_MAX: u64 = limits::APPEND_BYTES_MAX as u64;
+const READ_BYTES_MAX: u64 = limits::APPEND_BYTES_MAX as u64;
 
-impl RaftLogReader<Types> for RaftLog {
-    async fn entries_stream<RB>(
-        &mut self,
-        range: RB,
-    ) -> impl Stream<Item = io::Result<RaftEntry>> + OptionalSend
+impl RaftLogReader<OpenraftTypeConfig> for RaftLogStore {
+    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<RaftEntry>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let pieces = stream::try_unfold((self.0.clone(), indexes(&range)), async |(log, range)| {
-            let entries = log.entries(range.clone(), PIECE_BYTES_MAX).await?;
+        let pieces = stream::try_unfold((self.0.clone(), to_index_range(&range)), async |(log, range)| {
+            let entries = log.entries(range.clone(), READ_BYTES_MAX).await?;
             let Some(last) = entries.last() else { return Ok::<_, io::Error>(None) };
             let rest = last.position.index + 1..range.end;
-            Ok(Some((stream::iter(entries.into_iter().map(to_raft)), (log, rest))))
+            Ok(Some((stream::iter(entries.into_iter().map(to_raft_entry)), (log, rest))))
         });
         pieces.try_flatten()
     }
@@ -50,33 +48,29 @@ impl RaftLogReader<Types> for RaftLog {
         self.entries_stream(range).await.try_collect().await
     }
 
-    async fn limited_get_log_entries(
-        &mut self,
-        first: u64,
-        end: u64,
-    ) -> io::Result<Vec<RaftEntry>> {
-        let entries = self.0.entries(first..end, PIECE_BYTES_MAX).await?;
+    async fn limited_get_log_entries(&mut self, first: u64, end: u64) -> io::Result<Vec<RaftEntry>> {
+        let entries = self.0.entries(first..end, READ_BYTES_MAX).await?;
         // Entries after a gap must not be mistaken for contiguous ones.
         let is_purged = entries.first().is_some_and(|entry| first < entry.position.index);
         if is_purged {
             return Ok(Vec::new());
         }
-        entries.into_iter().map(to_raft).collect()
+        entries.into_iter().map(to_raft_entry).collect()
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<RaftVote>> {
-        Ok(self.0.state().vote.map(raft_vote))
+        Ok(self.0.state().vote.map(to_raft_vote))
     }
 }
 
-impl RaftLogStorage<Types> for RaftLog {
+impl RaftLogStorage<OpenraftTypeConfig> for RaftLogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<OpenraftTypeConfig>> {
         let state = self.0.state();
         Ok(LogState {
-            last_purged_log_id: state.purged.map(log_id),
-            last_log_id: state.last.map(log_id),
+            last_purged_log_id: state.purged.map(to_raft_log_id),
+            last_log_id: state.last.map(to_raft_log_id),
         })
     }
 
@@ -87,24 +81,24 @@ impl RaftLogStorage<Types> for RaftLog {
     /// Returns once the vote is on disk (invariant 1).
     async fn save_vote(&mut self, new: &RaftVote) -> io::Result<()> {
         let (done, synced) = oneshot::channel();
-        self.0.save_vote(vote(new), signal(done)).await?;
+        self.0.save_vote(from_raft_vote(new), completion_callback(done)).await?;
         synced.await.map_err(|_closed| io::Error::other("the log was closed while saving a vote"))
     }
 
     async fn save_committed(&mut self, committed: Option<RaftLogId>) -> io::Result<()> {
-        Ok(self.0.save_committed(committed.as_ref().map(position)).await?)
+        Ok(self.0.save_committed(committed.as_ref().map(to_log_position)).await?)
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<RaftLogId>> {
-        Ok(self.0.state().committed.map(log_id))
+        Ok(self.0.state().committed.map(to_raft_log_id))
     }
 
-    async fn append<I>(&mut self, entries: I, flushed: IOFlushed<Types>) -> io::Result<()>
+    async fn append<I>(&mut self, entries: I, flushed: IOFlushed<OpenraftTypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries.into_iter().map(|entry| from_raft(&entry)).collect();
+        let entries = entries.into_iter().map(|entry| from_raft_entry(&entry)).collect();
         Ok(self.0.append(entries, Box::new(move || flushed.io_completed(Ok(())))).await?)
     }
 
@@ -113,11 +107,11 @@ impl RaftLogStorage<Types> for RaftLog {
     }
 
     async fn purge(&mut self, upto: RaftLogId) -> io::Result<()> {
-        Ok(self.0.purge(position(&upto)).await?)
+        Ok(self.0.purge(to_log_position(&upto)).await?)
     }
 }
 
-fn indexes(range: &impl RangeBounds<u64>) -> Range<u64> {
+fn to_index_range(range: &impl RangeBounds<u64>) -> Range<u64> {
     let first = match range.start_bound() {
         Bound::Included(&index) => index,
         Bound::Excluded(&index) => index + 1,
@@ -132,25 +126,25 @@ fn indexes(range: &impl RangeBounds<u64>) -> Range<u64> {
 }
 
 /// Returns a callback that wakes the waiter, if it is still there.
-fn signal(done: oneshot::Sender<()>) -> crate::wal::Done {
+fn completion_callback(done: oneshot::Sender<()>) -> crate::wal::SyncCallback {
     Box::new(move || done.send(()).unwrap_or(()))
 }
 
-fn from_raft(entry: &RaftEntry) -> LogEntry {
+fn from_raft_entry(entry: &RaftEntry) -> LogEntry {
     let (position, kind, bytes) = split_entry(entry);
     let payload = match kind {
-        PayloadKind::Blank => Payload::Blank,
-        PayloadKind::Commands => Payload::Normal(bytes),
-        PayloadKind::Membership => Payload::Membership(bytes),
+        PayloadKind::Blank => WalEntryPayload::Blank,
+        PayloadKind::Commands => WalEntryPayload::Normal(bytes),
+        PayloadKind::Membership => WalEntryPayload::Membership(bytes),
     };
     LogEntry { position, payload }
 }
 
-pub(super) fn to_raft(entry: LogEntry) -> io::Result<RaftEntry> {
+pub(super) fn to_raft_entry(entry: LogEntry) -> io::Result<RaftEntry> {
     let (kind, bytes) = match entry.payload {
-        Payload::Blank => (PayloadKind::Blank, Bytes::new()),
-        Payload::Normal(bytes) => (PayloadKind::Commands, bytes),
-        Payload::Membership(bytes) => (PayloadKind::Membership, bytes),
+        WalEntryPayload::Blank => (PayloadKind::Blank, Bytes::new()),
+        WalEntryPayload::Normal(bytes) => (PayloadKind::Commands, bytes),
+        WalEntryPayload::Membership(bytes) => (PayloadKind::Membership, bytes),
     };
     join_entry(entry.position, kind, bytes).map_err(io::Error::other)
 }

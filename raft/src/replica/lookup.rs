@@ -5,34 +5,31 @@ use std::sync::{Arc, RwLockReadGuard};
 use std::time::Duration;
 
 use rand::RngExt as _;
-use steadfast_codec::types::{Epoch, Key, LogTime, ReplicaId, Revision, Slot, TtlMs};
+use steadfast_codec::types::{Key, LogTime, MapEpoch, ReplicaId, Revision, Slot, TtlMs};
 use steadfast_state::context::CallContext;
-use steadfast_state::entry::call::{Call, Output};
+use steadfast_state::entry::call::{CallReply, RedisCall};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::failure::FailureKind;
-use steadfast_state::machine::{State, Stored};
+use steadfast_state::machine::{ShardStateMachine, StoredKey};
 use tokio::time::Instant;
 
 use super::Shard;
-use super::content::Content;
-use super::read::linearizable::Unconfirmed;
-use super::read::shared_answer::Unanswered;
-use super::response::{Found, Guarantee, ResponseHeader, ShardResponse};
+use super::content::ReplicaContent;
+use super::read::coalesce::CoalesceError;
+use super::read::linearizable::ReadConfirmError;
+use super::response::{FoundKey, FreshnessGuarantee, ResponseHeader, ShardResponse};
 use crate::mutant::Mutant;
 use crate::sys::runtime;
 
-/// Why a shard did not look a key up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReadFailure {
+pub(crate) enum ShardReadError {
     /// This replica could not confirm that it leads. The read may be rerouted.
     NotLeader,
-    /// Too many reads wait.
     Overloaded,
-    /// The deadline passed.
     Deadline,
     /// The key's slot is not the shard's. Epoch 0: the shard owns no slots yet.
-    NotOwner(Epoch),
+    NotOwner(MapEpoch),
     /// The local state is too stale and could not be refreshed in time. Holds its maximum age, if known.
     TooStale(Option<Duration>),
     /// The local state did not reach the requested revision in time.
@@ -42,26 +39,25 @@ pub enum ReadFailure {
         /// How many it should have.
         wanted: Revision,
     },
-    /// The replica stopped.
     Halted,
 }
 
-impl From<Unconfirmed> for ReadFailure {
-    fn from(unconfirmed: Unconfirmed) -> Self {
+impl From<ReadConfirmError> for ShardReadError {
+    fn from(unconfirmed: ReadConfirmError) -> Self {
         match unconfirmed {
-            Unconfirmed::NotLeader => Self::NotLeader,
-            Unconfirmed::Overloaded => Self::Overloaded,
-            Unconfirmed::Halted => Self::Halted,
+            ReadConfirmError::NotLeader => Self::NotLeader,
+            ReadConfirmError::Overloaded => Self::Overloaded,
+            ReadConfirmError::Halted => Self::Halted,
         }
     }
 }
 
 /// What a lookup found. It promises nothing yet: that is for whoever confirmed the state. The inner error is the
 /// deadline of a key that is still in the state but expired by the leader's clock: the state's time must advance first.
-type LookupResult<T> = Result<Result<(ResponseHeader, T), LogTime>, ReadFailure>;
+type LookupResult<T> = Result<Result<(ResponseHeader, T), LogTime>, ShardReadError>;
 
 /// What a read looks for: one or more reads of one shard.
-pub(crate) trait Query: Send + Sync {
+pub(crate) trait ReadQuery: Send + Sync {
     type Body: Send;
 
     fn slot(&self) -> Option<Slot>;
@@ -70,7 +66,7 @@ pub(crate) trait Query: Send + Sync {
     fn look_up(
         &self,
         shard: &Shard,
-        stamp: impl Fn(&State) -> Option<LogTime> + Send,
+        stamp: impl Fn(&ShardStateMachine) -> Option<LogTime> + Send,
         deadline: Instant,
     ) -> impl Future<Output = LookupResult<Self::Body>> + Send;
 
@@ -78,39 +74,39 @@ pub(crate) trait Query: Send + Sync {
     fn keys(&self, index: usize) -> impl Iterator<Item = &[u8]>;
 
     /// Returns for each answered read whether it found anything.
-    fn hits(body: &Self::Body) -> impl Iterator<Item = bool>;
+    fn hit_flags(body: &Self::Body) -> impl Iterator<Item = bool>;
 
     /// Shortens the TTL that the answer reports, if it is known to be one.
-    fn age(_body: &mut Self::Body, _elapsed: Duration) {}
+    fn reduce_ttl(_body: &mut Self::Body, _elapsed: Duration) {}
 }
 
-impl Query for Key {
-    type Body = Option<Found>;
+impl ReadQuery for Key {
+    type Body = Option<FoundKey>;
 
     fn slot(&self) -> Option<Slot> {
-        Some(Slot::of(self))
+        Some(Slot::for_key(self))
     }
 
     fn look_up(
         &self,
         shard: &Shard,
-        stamp: impl Fn(&State) -> Option<LogTime> + Send,
+        stamp: impl Fn(&ShardStateMachine) -> Option<LogTime> + Send,
         _deadline: Instant,
     ) -> impl Future<Output = LookupResult<Self::Body>> + Send {
         let (header, content) = shard.header_and_content();
-        std::future::ready(get(header, &content.state, self, stamp))
+        std::future::ready(get_key(header, &content.state, self, stamp))
     }
 
     fn keys(&self, _index: usize) -> impl Iterator<Item = &[u8]> {
         std::iter::once(self.as_bytes())
     }
 
-    fn hits(found: &Self::Body) -> impl Iterator<Item = bool> {
+    fn hit_flags(found: &Self::Body) -> impl Iterator<Item = bool> {
         std::iter::once(found.is_some())
     }
 
-    fn age(found: &mut Self::Body, elapsed: Duration) {
-        if let Some(Found { expires_in: Some(TtlMs(left_ms)), .. }) = found {
+    fn reduce_ttl(found: &mut Self::Body, elapsed: Duration) {
+        if let Some(FoundKey { expires_in: Some(TtlMs(left_ms)), .. }) = found {
             let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
             *left_ms = left_ms.saturating_sub(elapsed_ms).max(1);
         }
@@ -118,27 +114,27 @@ impl Query for Key {
 }
 
 /// Read-only calls. As many of the first are answered as fit.
-impl Query for Vec<Call> {
-    type Body = Vec<Output>;
+impl ReadQuery for Vec<RedisCall> {
+    type Body = Vec<CallReply>;
 
     fn slot(&self) -> Option<Slot> {
-        self.iter().flat_map(Call::keys).next().map(Slot::of_bytes)
+        self.iter().flat_map(RedisCall::keys).next().map(Slot::for_key_bytes)
     }
 
     async fn look_up(
         &self,
         shard: &Shard,
-        stamp: impl Fn(&State) -> Option<LogTime> + Send,
+        stamp: impl Fn(&ShardStateMachine) -> Option<LogTime> + Send,
         deadline: Instant,
     ) -> LookupResult<Self::Body> {
-        let context = CallContext::outside(runtime::random().random());
+        let context = CallContext::unlogged(runtime::task_rng().random());
         let quick = {
             let (header, content) = shard.header_and_content();
-            run(header, &content.state, self, stamp(&content.state), context.quick())
+            run_read_commands(header, &content.state, self, stamp(&content.state), context.with_quick_limits())
         };
         let Ok(Ok((_, outputs))) = &quick else { return quick };
         if outputs.first().is_some_and(|it| it.failed_with(FailureKind::TooManyVisits)) {
-            return Box::pin(shard.run_long(self[0].clone(), stamp, context, deadline)).await;
+            return Box::pin(shard.run_slow_read(self[0].clone(), stamp, context, deadline)).await;
         }
         quick
     }
@@ -147,21 +143,21 @@ impl Query for Vec<Call> {
         self[index].keys()
     }
 
-    fn hits(outputs: &Self::Body) -> impl Iterator<Item = bool> {
-        outputs.iter().map(|output| *output != Output::Nil)
+    fn hit_flags(outputs: &Self::Body) -> impl Iterator<Item = bool> {
+        outputs.iter().map(|output| *output != CallReply::Nil)
     }
 }
 
 impl Shard {
     /// Locks the content for reading, and describes it.
-    pub(crate) fn header_and_content(&self) -> (ResponseHeader, RwLockReadGuard<'_, Content>) {
+    pub(crate) fn header_and_content(&self) -> (ResponseHeader, RwLockReadGuard<'_, ReplicaContent>) {
         let (leadership, content) = (self.leadership(), self.content());
         let header = ResponseHeader {
             shard: self.group().shard,
-            node: self.me().node(),
+            node: self.replica_id().node(),
             leader: leadership.leader.map(ReplicaId::node),
             term: leadership.term,
-            applied: content.state.applied(),
+            applied: content.state.revision(),
             log_time: content.state.now(),
             map_epoch: content.state.epoch(),
         };
@@ -169,175 +165,171 @@ impl Shard {
     }
 
     /// Reads linearizably.
-    pub(crate) async fn read<Q: Query>(
+    pub(crate) async fn read_linearizable<Q: ReadQuery>(
         &self,
         query: &Q,
         deadline: Instant,
-    ) -> Result<ShardResponse<Q::Body>, ReadFailure> {
-        if self.leads() || !Mutant::FollowerRead.is_on() {
-            self.confirm(deadline).await?;
+    ) -> Result<ShardResponse<Q::Body>, ShardReadError> {
+        if self.is_leader() || !Mutant::FollowerRead.is_enabled() {
+            self.linearizable_barrier(deadline).await?;
         }
         loop {
-            match query.look_up(self, |_| self.time().stamp(&self.voters()), deadline).await? {
+            match query.look_up(self, |_| self.time().next_stamp(&self.voter_sets()), deadline).await? {
                 Ok((header, body)) => {
-                    self.count_uses(query, &body);
-                    return Ok(ShardResponse::new(header, Guarantee::Linearizable, body));
+                    self.record_key_accesses(query, &body);
+                    return Ok(ShardResponse::new(header, FreshnessGuarantee::Linearizable, body));
                 }
-                Err(due) => self.pass(due, deadline).await?,
+                Err(due) => self.advance_time_past(due, deadline).await?,
             }
         }
     }
 
     /// Reads under the lease alone. `None`: the lease does not hold.
-    pub(crate) async fn read_by_lease<Q: Query>(
+    pub(crate) async fn read_by_lease<Q: ReadQuery>(
         &self,
         query: &Q,
         deadline: Instant,
-    ) -> Result<Option<ShardResponse<Q::Body>>, ReadFailure> {
-        let asked = async { self.inner.leases.ask()?.answer().await };
+    ) -> Result<Option<ShardResponse<Q::Body>>, ShardReadError> {
+        let asked = async { self.inner.leases.request()?.wait().await };
         match tokio::time::timeout_at(deadline, asked).await {
             Ok(Ok(true)) => {
-                let (header, body) = self.look_up(query, deadline).await?;
-                self.count_uses(query, &body);
-                Ok(Some(ShardResponse::new(header, Guarantee::Lease, body)))
+                let (header, body) = self.read_local(query, deadline).await?;
+                self.record_key_accesses(query, &body);
+                Ok(Some(ShardResponse::new(header, FreshnessGuarantee::Lease, body)))
             }
             Ok(Ok(false)) => Ok(None),
-            Ok(Err(Unanswered::Overloaded)) => Err(ReadFailure::Overloaded),
-            Ok(Err(Unanswered::Closed)) => Err(ReadFailure::Halted),
-            Err(_elapsed) => Err(ReadFailure::Deadline),
+            Ok(Err(CoalesceError::Overloaded)) => Err(ShardReadError::Overloaded),
+            Ok(Err(CoalesceError::Closed)) => Err(ShardReadError::Halted),
+            Err(_elapsed) => Err(ShardReadError::Deadline),
         }
     }
 
     /// Waits until the local state reflects everything acknowledged or read before the call.
-    pub async fn confirm(&self, deadline: Instant) -> Result<(), ReadFailure> {
-        match tokio::time::timeout_at(deadline, self.confirm_state()).await {
+    pub(crate) async fn linearizable_barrier(&self, deadline: Instant) -> Result<(), ShardReadError> {
+        match tokio::time::timeout_at(deadline, self.confirm_and_wait_applied()).await {
             Ok(confirmed) => Ok(confirmed?),
-            Err(_elapsed) => Err(ReadFailure::Deadline),
+            Err(_elapsed) => Err(ShardReadError::Deadline),
         }
     }
 
     /// Reads the local state as of its own time.
-    pub(super) async fn look_up<Q: Query>(
+    pub(super) async fn read_local<Q: ReadQuery>(
         &self,
         query: &Q,
         deadline: Instant,
-    ) -> Result<(ResponseHeader, Q::Body), ReadFailure> {
+    ) -> Result<(ResponseHeader, Q::Body), ShardReadError> {
         let found = query.look_up(self, |state| Some(state.now()), deadline).await?;
         Ok(found.expect("what exists now is not due"))
     }
 
     /// Runs a slow call on a view of the state, off the runtime, so that it blocks neither writes nor other clients.
-    async fn run_long(
+    async fn run_slow_read(
         &self,
-        call: Call,
-        stamp: impl Fn(&State) -> Option<LogTime>,
+        call: RedisCall,
+        stamp: impl Fn(&ShardStateMachine) -> Option<LogTime>,
         context: CallContext,
         deadline: Instant,
-    ) -> LookupResult<Vec<Output>> {
+    ) -> LookupResult<Vec<CallReply>> {
         let permit = Arc::clone(&self.inner.long_reads).acquire_owned();
         let Ok(Ok(permit)) = tokio::time::timeout_at(deadline, permit).await else {
-            return Err(ReadFailure::Overloaded);
+            return Err(ShardReadError::Overloaded);
         };
         let (header, view) = {
             let (header, content) = self.header_and_content();
             (header, content.state.clone())
         };
         let stamp = stamp(&view);
-        let running = self.inner.replica.thread().run(move || {
+        let running = self.inner.replica.blocking_thread().run(move || {
             // Held here because the work continues if the client disconnects.
             let _permit = permit;
-            Ok::<_, io::Error>(run(header, &view, &[call], stamp, context))
+            Ok::<_, io::Error>(run_read_commands(header, &view, &[call], stamp, context))
         });
         running.await.expect("a panic in a read is one of its request")
     }
 
     /// Counts reads as hits or misses.
-    pub(crate) fn count_hits<Q: Query>(&self, query: &Q, body: &Q::Body) {
-        let misses = Q::hits(body).filter(|is_hit| !is_hit).count();
-        self.inner.counts.found(Q::hits(body).count() as u64, misses as u64);
-        self.count_by_namespace(query, body);
+    pub(crate) fn count_hits_and_misses<Q: ReadQuery>(&self, query: &Q, body: &Q::Body) {
+        let misses = Q::hit_flags(body).filter(|is_hit| !is_hit).count();
+        self.inner.counts.record_lookups(Q::hit_flags(body).count() as u64, misses as u64);
+        self.record_namespace_reads(query, body);
     }
 
     /// Tells eviction which keys were found.
-    fn count_uses<Q: Query>(&self, query: &Q, body: &Q::Body) {
-        self.inner.evicting.found(|| {
-            let hits = Q::hits(body).enumerate().filter(|(_, is_hit)| *is_hit);
+    fn record_key_accesses<Q: ReadQuery>(&self, query: &Q, body: &Q::Body) {
+        self.inner.eviction.record_hits(|| {
+            let hits = Q::hit_flags(body).enumerate().filter(|(_, is_hit)| *is_hit);
             hits.flat_map(|(index, _)| query.keys(index)).collect()
         });
     }
 
     /// Counts the reads among logged calls as any others: as hits or misses, and as uses of their keys.
-    pub(crate) fn count_logged_reads(&self, request: &WriteRequest, result: &WriteResult) {
+    pub(crate) fn record_logged_reads(&self, request: &WriteRequest, result: &WriteResult) {
         if request.commands.len() != result.results().len() {
             return;
         }
         let calls = request.calls().zip(result.outputs());
-        let reads = calls.filter(|(call, _)| !call.writes() && call.slot().is_some());
-        let outcome =
-            |output: &Output| if *output == Output::Nil { Output::Nil } else { Output::Done };
-        let (calls, outputs): (Vec<_>, Vec<_>) =
-            reads.map(|(call, output)| (call.clone(), outcome(output))).unzip();
+        let reads = calls.filter(|(call, _)| !call.is_write() && call.slot().is_some());
+        let outcome = |output: &CallReply| if *output == CallReply::Nil { CallReply::Nil } else { CallReply::Done };
+        let (calls, outputs): (Vec<_>, Vec<_>) = reads.map(|(call, output)| (call.clone(), outcome(output))).unzip();
         if !calls.is_empty() {
-            self.count_hits(&calls, &outputs);
-            self.count_uses(&calls, &outputs);
+            self.count_hits_and_misses(&calls, &outputs);
+            self.record_key_accesses(&calls, &outputs);
         }
     }
 
-    /// Advances the state's time past `due`.
-    pub(super) async fn pass(&self, due: LogTime, deadline: Instant) -> Result<(), ReadFailure> {
-        self.inner.proposer.tick();
-        self.passed(due, deadline).await
+    pub(super) async fn advance_time_past(&self, due: LogTime, deadline: Instant) -> Result<(), ShardReadError> {
+        self.inner.proposer.request_tick();
+        self.wait_until_time_past(due, deadline).await
     }
 
-    /// Waits until the state has moved past `due`.
-    pub(super) async fn passed(&self, due: LogTime, deadline: Instant) -> Result<(), ReadFailure> {
-        let mut progress = self.progress();
+    pub(super) async fn wait_until_time_past(&self, due: LogTime, deadline: Instant) -> Result<(), ShardReadError> {
+        let mut progress = self.watch_progress();
         let passed = progress.wait_for(|progress| due <= progress.now);
         match tokio::time::timeout_at(deadline, passed).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_closed)) => Err(ReadFailure::Halted),
-            Err(_elapsed) => Err(ReadFailure::Deadline),
+            Ok(Err(_closed)) => Err(ShardReadError::Halted),
+            Err(_elapsed) => Err(ShardReadError::Deadline),
         }
     }
 }
 
-fn run(
+fn run_read_commands(
     header: ResponseHeader,
-    state: &State,
-    calls: &[Call],
+    state: &ShardStateMachine,
+    calls: &[RedisCall],
     stamp: Option<LogTime>,
     context: CallContext,
-) -> LookupResult<Vec<Output>> {
-    let now = stamp.ok_or(ReadFailure::NotLeader)?.max(state.now());
-    let outputs = state.read(calls, now, context);
-    let outputs = outputs.map_err(|error| ReadFailure::NotOwner(error.epoch))?;
+) -> LookupResult<Vec<CallReply>> {
+    let now = stamp.ok_or(ShardReadError::NotLeader)?.max(state.now());
+    let outputs = state.run_reads(calls, now, context);
+    let outputs = outputs.map_err(|error| ShardReadError::NotOwner(error.epoch))?;
     Ok(outputs.map(|outputs| (header, outputs)))
 }
 
-fn get(
+fn get_key(
     header: ResponseHeader,
-    state: &State,
+    state: &ShardStateMachine,
     key: &Key,
-    stamp: impl Fn(&State) -> Option<LogTime>,
-) -> LookupResult<Option<Found>> {
-    let Some(stored) = owned(state, key)? else { return Ok(Ok((header, None))) };
+    stamp: impl Fn(&ShardStateMachine) -> Option<LogTime>,
+) -> LookupResult<Option<FoundKey>> {
+    let Some(stored) = get_if_slot_owned(state, key)? else { return Ok(Ok((header, None))) };
     let mut expires_in = None;
     if let Some(due) = stored.deadline() {
-        let now = stamp(state).ok_or(ReadFailure::NotLeader)?.max(state.now());
+        let now = stamp(state).ok_or(ShardReadError::NotLeader)?.max(state.now());
         if due <= now {
             return Ok(Err(due));
         }
         expires_in = Some(TtlMs(due.0 - now.0));
     }
-    Ok(Ok((header, Some(Found { held: stored.held(), revision: stored.revision(), expires_in }))))
+    Ok(Ok((header, Some(FoundKey { content: stored.value_or_type(), revision: stored.revision(), expires_in }))))
 }
 
 /// Looks a key up, whose slot must be the shard's.
-fn owned<'a>(state: &'a State, key: &Key) -> Result<Option<&'a Stored>, ReadFailure> {
+fn get_if_slot_owned<'a>(state: &'a ShardStateMachine, key: &Key) -> Result<Option<&'a StoredKey>, ShardReadError> {
     match state.get(key) {
         Ok(stored) => Ok(stored),
-        Err(_) if Mutant::StaleSlotMap.is_on() => Ok(None),
-        Err(error) => Err(ReadFailure::NotOwner(error.epoch)),
+        Err(_) if Mutant::StaleSlotMap.is_enabled() => Ok(None),
+        Err(error) => Err(ShardReadError::NotOwner(error.epoch)),
     }
 }
 
@@ -349,7 +341,7 @@ mod tests {
     #[test]
     fn a_slot_that_is_not_owned_is_not_looked_up() {
         let key = Key::try_from(bytes::Bytes::from_static(b"k")).expect("a short key");
-        let found = owned(&State::default(), &key).expect_err("it owns nothing yet");
-        assert_eq!(found, ReadFailure::NotOwner(Epoch(0)));
+        let found = get_if_slot_owned(&ShardStateMachine::default(), &key).expect_err("it owns nothing yet");
+        assert_eq!(found, ShardReadError::NotOwner(MapEpoch(0)));
     }
 }

@@ -13,7 +13,7 @@
 //!
 //! - A write is answered only with the reply that apply made (4), and an error says whether the
 //!   command can have been applied (7): see [`propose`].
-//! - A linearizable read looks up only after a round that began after it (5): see [`read`].
+//! - A linearizable read looks up only after a round that began after it (5): see [`decode_local_request`].
 //! - Snapshot, floor and purge move in the order that keeps a pair of snapshot and log (2): see
 //!   [`snapshots`].
 
@@ -59,37 +59,37 @@ mod tests;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, ReplicaId};
 
-use self::content::Content;
-use self::counts::{Counting, Counts, Histograms};
-use self::election::campaign::RestartGuard;
-use self::log::RaftLog;
-use self::machine::{Machine, Progress, Replica};
-use self::network::Network;
-use self::read::lease::{Lease, SuspendDetector};
-use self::read::linearizable::Reads;
+use self::content::ReplicaContent;
+use self::counts::{ShardCounters, ShardHistograms, ShardStats};
+use self::election::campaign::RestartElectionGuard;
+use self::log::RaftLogStore;
+use self::machine::{ApplyProgress, ReplicaState, StateMachineAdapter};
+use self::network::ReplicaNetwork;
+use self::read::coalesce::{CoalescingSender, coalescing_channel};
+use self::read::lease::{LeaderLeaseChecker, SuspendDetector};
+use self::read::linearizable::PendingReadQueue;
 use self::read::read_index::ReadIndex;
-use self::read::shared_answer::{SharedQuestions, gather};
-use self::read::stale::Freshness;
+use self::read::stale::StalenessTracker;
 use self::snapshots::ShardSnapshots;
 use self::snapshots::compaction::SnapshotQueue;
-use self::snapshots::receive::Receiving;
+use self::snapshots::receive::SnapshotReceiveSlot;
 use self::snapshots::snapshot_data::SnapshotData;
-use self::time::ShardTime;
-use self::types::Types;
-use self::write::capacity::Capacity;
-use self::write::eviction::Evicting;
-use self::write::pacer::Pacer;
+use self::time::ShardClock;
+use self::types::OpenraftTypeConfig;
+use self::write::capacity::NodeMemoryCapacity;
+use self::write::eviction::EvictionTracker;
+use self::write::pacer::ProposalPacer;
 use self::write::propose::Proposer;
 use crate::sys::runtime::{self, Task, watch};
-use crate::wal::{GroupLog, Pressure};
+use crate::wal::{GroupLog, SnapshotDemand};
 
-type Metrics = openraft::type_config::alias::WatchReceiverOf<Types, RaftMetrics<Types>>;
-type ServerMetrics = openraft::type_config::alias::WatchReceiverOf<Types, RaftServerMetrics<Types>>;
+type RaftMetricsReceiver =
+    openraft::type_config::alias::WatchReceiverOf<OpenraftTypeConfig, RaftMetrics<OpenraftTypeConfig>>;
+type ServerMetricsReceiver =
+    openraft::type_config::alias::WatchReceiverOf<OpenraftTypeConfig, RaftServerMetrics<OpenraftTypeConfig>>;
 
-/// Raft's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timers {
-    /// Time between heartbeats.
+pub struct RaftTimers {
     pub heartbeat: Duration,
     /// Shortest time without a leader before a follower campaigns.
     pub election_min: Duration,
@@ -97,47 +97,41 @@ pub struct Timers {
     pub election_max: Duration,
 }
 
-impl Timers {
+impl RaftTimers {
     /// Returns the timeout for a peer's reply to a heartbeat or another immediate request: a round
     /// trip and a sync.
-    pub fn answer(self) -> Duration {
+    pub(crate) fn reply_timeout(self) -> Duration {
         self.election_min / 2
     }
 }
 
-/// What a shard is opened with.
 #[derive(Debug)]
-pub struct Parts {
-    /// Which group.
+pub(crate) struct ShardOpenParams {
     pub group: GroupId,
     /// This node's replica in it.
     pub me: ReplicaId,
-    /// Raft's timers.
-    pub timers: Timers,
+    pub timers: RaftTimers,
     /// The group's log, which already starts where `content` ends.
     pub log: GroupLog,
-    /// The group's snapshots.
     pub snapshots: ShardSnapshots,
     /// What the newest snapshot holds.
-    pub content: Content,
-    /// Connections to the other replicas.
-    pub network: Network,
+    pub content: ReplicaContent,
+    pub network: ReplicaNetwork,
     /// Where log time comes from.
-    pub time: Arc<ShardTime>,
+    pub time: Arc<ShardClock>,
     /// The longest lease that this replica may have granted, in this process or an earlier one.
-    pub promised: Duration,
+    pub longest_lease: Duration,
     /// Notified when reads are waiting for a quorum check.
     pub reads_wait: Arc<Notify>,
     /// The groups that the log asks to snapshot.
-    pub pressure: watch::Receiver<Pressure>,
+    pub pressure: watch::FifoWatchReceiver<SnapshotDemand>,
     /// Aligns the proposals of the node's shards.
-    pub pacer: Pacer,
+    pub pacer: ProposalPacer,
     /// Permits for the node's slow reads, which run off the runtimes.
     pub long_reads: Arc<Semaphore>,
-    /// The node's snapshot queue.
-    pub turns: SnapshotQueue,
+    pub snapshot_queue: SnapshotQueue,
     /// The node's memory usage and limit.
-    pub capacity: Capacity,
+    pub capacity: NodeMemoryCapacity,
     /// Most bytes of recent events that the replica keeps.
     pub history_bytes_max: usize,
 }
@@ -145,249 +139,229 @@ pub struct Parts {
 /// A replica of one shard, and all that it takes to serve it. Cheap to clone; clones share state.
 #[derive(Clone, Debug)]
 pub struct Shard {
-    inner: Arc<Inner>,
+    inner: Arc<ShardInner>,
 }
 
-struct Inner {
+struct ShardInner {
     group: GroupId,
     me: ReplicaId,
-    raft: Raft<Types, Machine>,
-    metrics: Metrics,
-    server_metrics: ServerMetrics,
-    replica: Arc<Replica>,
-    evicting: Arc<Evicting>,
+    raft: Raft<OpenraftTypeConfig, StateMachineAdapter>,
+    metrics: RaftMetricsReceiver,
+    server_metrics: ServerMetricsReceiver,
+    replica: Arc<ReplicaState>,
+    eviction: Arc<EvictionTracker>,
     log: GroupLog,
     snapshots: ShardSnapshots,
     proposer: Proposer,
-    reads: Reads,
+    reads: PendingReadQueue,
     long_reads: Arc<Semaphore>,
     /// Held while scripts are tried on a copy of the state.
     script_trial: Arc<tokio::sync::Mutex<()>>,
-    leases: SharedQuestions<bool>,
-    indexes: SharedQuestions<Option<ReadIndex>>,
-    freshness: Freshness,
-    network: Network,
-    guard: RestartGuard,
-    time: Arc<ShardTime>,
-    receiving: Receiving,
+    leases: CoalescingSender<bool>,
+    indexes: CoalescingSender<Option<ReadIndex>>,
+    freshness: StalenessTracker,
+    network: ReplicaNetwork,
+    restart_guard: RestartElectionGuard,
+    time: Arc<ShardClock>,
+    incoming_snapshot: SnapshotReceiveSlot,
     /// The snapshot that a peer is fetching, kept open.
-    served: tokio::sync::Mutex<Option<SnapshotData>>,
-    counts: Arc<Counting>,
-    timers: Timers,
+    served_snapshot: tokio::sync::Mutex<Option<SnapshotData>>,
+    counts: Arc<ShardCounters>,
+    timers: RaftTimers,
     /// Notified when the leader's process seems to be gone.
     lost_leader: Notify,
-    /// Notified when heartbeats are due.
-    beat: Notify,
+    heartbeat_due: Notify,
     /// When the current leader's last message arrived.
     leader_heard: Mutex<Option<Instant>>,
-    snapshot_askers: mpsc::Sender<snapshots::compaction::SnapshotRequester>,
-    turns: SnapshotQueue,
+    snapshot_requests: mpsc::Sender<snapshots::compaction::SnapshotRequestWaiter>,
+    snapshot_queue: SnapshotQueue,
     tasks: Mutex<Vec<Task<()>>>,
 }
 
-impl fmt::Debug for Inner {
+impl fmt::Debug for ShardInner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Shard({} as {})", self.group, self.me)
     }
 }
 
-/// Why a shard does not run.
 #[derive(Debug, thiserror::Error)]
-pub enum ShardError {
+pub enum ShardStartError {
     /// The timers do not fit each other.
     #[error("the Raft timers are inconsistent: {0}")]
     Timers(String),
     /// openraft refused what the log and the snapshot say.
     #[error("{group} cannot start from its log and snapshot: {why}")]
-    Refused {
-        /// Which group.
-        group: GroupId,
-        /// What openraft said.
-        why: String,
-    },
+    Refused { group: GroupId, why: String },
 }
 
 impl Shard {
-    /// Starts the replica. The caller drives heartbeats: call [`Shard::beat`] once per heartbeat
+    /// Starts the replica. The caller drives heartbeats: call [`Shard::trigger_heartbeats`] once per heartbeat
     /// interval.
-    pub async fn open(parts: Parts) -> Result<Self, ShardError> {
-        let Parts { group, me, timers, log, snapshots, content, network, time, .. } = parts;
-        let guard = RestartGuard::new(&log.state(), parts.promised);
-        let (thread, history) = (snapshots.thread(), parts.history_bytes_max);
-        let replica = Arc::new(Replica::new(group, content, thread, parts.capacity, history));
-        let machine = Machine {
+    pub(crate) async fn open(parts: ShardOpenParams) -> Result<Self, ShardStartError> {
+        let ShardOpenParams { group, me, timers, log, snapshots, content, network, time, .. } = parts;
+        let restart_guard = RestartElectionGuard::new(&log.state(), parts.longest_lease);
+        let (thread, history) = (snapshots.blocking_thread(), parts.history_bytes_max);
+        let replica = Arc::new(ReplicaState::new(group, content, thread, parts.capacity, history));
+        let machine = StateMachineAdapter {
             replica: Arc::clone(&replica),
             snapshots: snapshots.clone(),
             time: Arc::clone(&time),
-            turns: parts.turns.clone(),
+            snapshot_queue: parts.snapshot_queue.clone(),
         };
-        let config = Arc::new(config(timers, guard)?);
-        let raft = Raft::new(me.0, config, network.clone(), RaftLog(log.clone()), machine)
+        let config = Arc::new(openraft_config(timers, restart_guard)?);
+        let raft = Raft::new(me.0, config, network.clone(), RaftLogStore(log.clone()), machine)
             .await
-            .map_err(|fatal| ShardError::Refused { group, why: fatal.to_string() })?;
-        let counts = Arc::new(Counting::default());
-        let (snapshot_askers, askers) = mpsc::channel(limits::SNAPSHOT_ASKERS_MAX);
-        let evicting = Arc::new(Evicting::new(Arc::clone(&replica)));
-        let (proposer, propose_loop) = write::propose::queue(
+            .map_err(|fatal| ShardStartError::Refused { group, why: fatal.to_string() })?;
+        let counts = Arc::new(ShardCounters::default());
+        let (snapshot_requests, askers) = mpsc::channel(limits::SNAPSHOT_WAITERS_MAX);
+        let eviction = Arc::new(EvictionTracker::new(Arc::clone(&replica)));
+        let (proposer, propose_loop) = write::propose::proposal_queue(
             raft.clone(),
             Arc::clone(&time),
             Arc::clone(&counts),
             parts.pacer,
-            Arc::clone(&evicting),
+            Arc::clone(&eviction),
         );
-        let (leases, lease_asked) = gather();
-        let (indexes, index_asked) = gather();
-        let wakefulness = SuspendDetector::new(time.clock());
+        let (leases, lease_asked) = coalescing_channel();
+        let (indexes, index_asked) = coalescing_channel();
+        let suspend_detector = SuspendDetector::new(time.system_clock());
         let shard = Self {
-            inner: Arc::new(Inner {
+            inner: Arc::new(ShardInner {
                 group,
                 me,
                 metrics: raft.metrics(),
                 server_metrics: raft.server_metrics(),
                 raft,
                 replica,
-                evicting,
+                eviction,
                 log,
                 snapshots,
                 proposer,
-                reads: Reads::new(parts.reads_wait),
+                reads: PendingReadQueue::new(parts.reads_wait),
                 long_reads: parts.long_reads,
                 script_trial: Arc::default(),
                 leases,
                 indexes,
-                freshness: Freshness::new(time.clock()),
+                freshness: StalenessTracker::new(time.system_clock()),
                 network,
-                guard,
+                restart_guard,
                 time,
-                receiving: Receiving::default(),
-                served: tokio::sync::Mutex::default(),
+                incoming_snapshot: SnapshotReceiveSlot::default(),
+                served_snapshot: tokio::sync::Mutex::default(),
                 counts,
                 timers,
                 lost_leader: Notify::new(),
-                beat: Notify::new(),
+                heartbeat_due: Notify::new(),
                 leader_heard: Mutex::default(),
-                snapshot_askers,
-                turns: parts.turns.clone(),
+                snapshot_requests,
+                snapshot_queue: parts.snapshot_queue.clone(),
                 tasks: Mutex::default(),
             }),
         };
-        shard.own(runtime::spawn(propose_loop.run()));
-        shard.own(runtime::spawn(Lease { shard: shard.clone(), wakefulness }.run(lease_asked)));
-        shard.own(runtime::spawn(read::read_index::run(shard.clone(), index_asked)));
-        shard.start_upkeep(parts.pressure, askers);
+        shard.attach_task(runtime::spawn(propose_loop.run()));
+        shard.attach_task(runtime::spawn(
+            LeaderLeaseChecker { shard: shard.clone(), suspend_detector }.run(lease_asked),
+        ));
+        shard.attach_task(runtime::spawn(read::read_index::run_read_index_loop(shard.clone(), index_asked)));
+        shard.spawn_background_tasks(parts.pressure, askers);
         Ok(shard)
     }
 
-    /// Starts the background tasks.
-    fn start_upkeep(
+    fn spawn_background_tasks(
         &self,
-        pressure: watch::Receiver<Pressure>,
-        askers: mpsc::Receiver<snapshots::compaction::SnapshotRequester>,
+        pressure: watch::FifoWatchReceiver<SnapshotDemand>,
+        askers: mpsc::Receiver<snapshots::compaction::SnapshotRequestWaiter>,
     ) {
-        self.own(runtime::spawn(read::stale::run(self.clone())));
-        self.own(runtime::spawn(self.inner.guard.lift(self.raft().clone())));
-        self.own(runtime::spawn(time::propose_ticks(self.clone())));
-        self.own(runtime::spawn(counts::leader_changes(self.clone())));
-        self.own(runtime::spawn(election::campaign::run(self.clone())));
-        self.own(runtime::spawn(snapshots::compaction::keep_room(self.clone(), pressure.clone())));
-        let turns = self.inner.turns.clone();
-        self.own(runtime::spawn(snapshots::compaction::run(self.clone(), turns, pressure, askers)));
-        self.own(runtime::spawn(self.clone().send_beats()));
+        self.attach_task(runtime::spawn(read::stale::run_staleness_refresher(self.clone())));
+        self.attach_task(runtime::spawn(self.inner.restart_guard.enable_elections_on_expiry(self.raft().clone())));
+        self.attach_task(runtime::spawn(time::propose_ticks(self.clone())));
+        self.attach_task(runtime::spawn(counts::count_leader_changes(self.clone())));
+        self.attach_task(runtime::spawn(election::campaign::run_fast_failover(self.clone())));
+        self.attach_task(runtime::spawn(snapshots::compaction::drop_slow_followers(self.clone(), pressure.clone())));
+        let turns = self.inner.snapshot_queue.clone();
+        self.attach_task(runtime::spawn(snapshots::compaction::run_compaction(self.clone(), turns, pressure, askers)));
+        self.attach_task(runtime::spawn(self.clone().run_heartbeat_loop()));
     }
 
-    /// Returns its group.
-    pub fn group(&self) -> GroupId {
+    pub(crate) fn group(&self) -> GroupId {
         self.inner.group
     }
 
-    /// Returns the replica's own id.
-    pub fn me(&self) -> ReplicaId {
+    pub(crate) fn replica_id(&self) -> ReplicaId {
         self.inner.me
     }
 
-    /// Returns openraft's handle, for answering peers.
-    pub fn raft(&self) -> &Raft<Types, Machine> {
+    pub(crate) fn raft(&self) -> &Raft<OpenraftTypeConfig, StateMachineAdapter> {
         &self.inner.raft
     }
 
-    /// Returns the shard's log.
-    pub fn log(&self) -> &GroupLog {
+    pub(crate) fn log(&self) -> &GroupLog {
         &self.inner.log
     }
 
-    /// Returns the shard's snapshots.
-    pub fn snapshots(&self) -> &ShardSnapshots {
+    pub(crate) fn snapshots(&self) -> &ShardSnapshots {
         &self.inner.snapshots
     }
 
-    /// Returns where its log time comes from.
-    pub fn time(&self) -> &ShardTime {
+    pub(crate) fn time(&self) -> &ShardClock {
         &self.inner.time
     }
 
     /// Locks what the replica holds, for a lookup.
-    pub fn content(&self) -> RwLockReadGuard<'_, Content> {
-        self.inner.replica.read()
+    pub(crate) fn content(&self) -> RwLockReadGuard<'_, ReplicaContent> {
+        self.inner.replica.read_content()
     }
 
     /// Returns the bytes that the state here counts, as of the last batch applied.
-    pub fn state_bytes(&self) -> u64 {
-        self.inner.replica.bytes()
+    pub(crate) fn state_bytes(&self) -> u64 {
+        self.inner.replica.state_bytes()
     }
 
     /// Returns the bytes of its recent events.
-    pub fn history_bytes(&self) -> u64 {
-        self.inner.replica.history.bytes() as u64
+    pub(crate) fn history_bytes(&self) -> u64 {
+        self.inner.replica.history.memory_bytes() as u64
     }
 
-    /// Returns a channel that follows what has been applied.
-    pub fn progress(&self) -> watch::Receiver<Progress> {
-        self.inner.replica.progress()
+    pub(crate) fn watch_progress(&self) -> watch::FifoWatchReceiver<ApplyProgress> {
+        self.inner.replica.watch_progress()
     }
 
-    /// Returns what the shard has counted since the node started.
-    pub fn counts(&self) -> Counts {
+    pub(crate) fn stats(&self) -> ShardStats {
         let replica = &self.inner.replica;
-        let (evicted, expired) = (replica.evicted(), replica.expired());
-        Counts { evicted, expired, ..self.inner.counts.read() }
+        let (evicted, expired) = (replica.evicted_count(), replica.expired_count());
+        ShardStats { evicted, expired, ..self.inner.counts.to_stats() }
     }
 
-    /// Returns its entry and round histograms.
-    pub fn histograms(&self) -> &Histograms {
+    pub(crate) fn histograms(&self) -> &ShardHistograms {
         self.inner.counts.histograms()
     }
 
-    /// Returns how long applying entries took.
-    pub fn apply_seconds(&self) -> &Histogram {
+    pub(crate) fn apply_seconds(&self) -> &Histogram {
         &self.inner.replica.apply_seconds
     }
 
     /// Initialises the group with these replicas. Idempotent: an existing group is left unchanged.
-    pub async fn found(&self, replicas: &[ReplicaId]) -> Result<(), ShardError> {
-        let nodes: BTreeMap<u64, EmptyNode> =
-            replicas.iter().map(|replica| (replica.0, EmptyNode {})).collect();
-        let refused = |why: String| ShardError::Refused { group: self.group(), why };
+    pub(crate) async fn initialize_group(&self, replicas: &[ReplicaId]) -> Result<(), ShardStartError> {
+        let nodes: BTreeMap<u64, EmptyNode> = replicas.iter().map(|replica| (replica.0, EmptyNode {})).collect();
+        let refused = |why: String| ShardStartError::Refused { group: self.group(), why };
         match self.inner.raft.initialize(nodes).await {
             Ok(()) => Ok(()),
             Err(error) => match error.into_api_error() {
                 Some(openraft::errors::InitializeError::NotAllowed(_)) => Ok(()),
-                Some(openraft::errors::InitializeError::NotInMembers(error)) => {
-                    Err(refused(error.to_string()))
-                }
+                Some(openraft::errors::InitializeError::NotInMembers(error)) => Err(refused(error.to_string())),
                 None => Err(refused("the replica stopped".into())),
             },
         }
     }
 
     /// Whether the replica has no vote and no log: its group was not initialised through it.
-    pub fn is_blank(&self) -> bool {
+    pub(crate) fn is_uninitialized(&self) -> bool {
         let state = self.inner.log.state();
         state.vote.is_none() && state.last.is_none()
     }
 
-    /// Returns why the replica stopped, if it did.
-    pub fn halted(&self) -> Option<String> {
-        if let Some(why) = self.inner.replica.halted() {
+    pub(crate) fn halt_reason(&self) -> Option<String> {
+        if let Some(why) = self.inner.replica.halt_reason() {
             return Some(why.to_owned());
         }
         match &self.inner.metrics.borrow_watched().running_state {
@@ -397,11 +371,11 @@ impl Shard {
     }
 
     /// Stops the replica. Pending commands get no reply.
-    pub async fn stop(&self) {
+    pub(crate) async fn stop(&self) {
         if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(group = %self.group(), %error, "the replica did not stop cleanly");
         }
-        let tasks = std::mem::take(&mut *self.tasks());
+        let tasks = std::mem::take(&mut *self.lock_tasks());
         tasks.iter().for_each(Task::abort);
         self.inner.reads.close();
         // Nothing more is applied here, so key waiters must move to another replica.
@@ -411,29 +385,29 @@ impl Shard {
     }
 
     /// Ends `task` when the shard stops.
-    pub fn own(&self, task: Task<()>) {
-        self.tasks().push(task);
+    pub(crate) fn attach_task(&self, task: Task<()>) {
+        self.lock_tasks().push(task);
     }
 
-    /// Returns what one of the tasks given to [`Shard::own`] panicked with, if one did.
-    pub fn panicked(&self) -> Option<String> {
-        runtime::reap(&mut self.tasks())
+    /// Returns what one of the tasks given to [`Shard::attach_task`] panicked with, if one did.
+    pub(crate) fn task_panic_message(&self) -> Option<String> {
+        runtime::reap_finished_tasks(&mut self.lock_tasks())
     }
 
-    fn tasks(&self) -> std::sync::MutexGuard<'_, Vec<Task<()>>> {
+    fn lock_tasks(&self) -> std::sync::MutexGuard<'_, Vec<Task<()>>> {
         self.inner.tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Returns openraft's configuration. What is not set here stays at openraft's default.
-fn config(timers: Timers, guard: RestartGuard) -> Result<Config, ShardError> {
+fn openraft_config(timers: RaftTimers, guard: RestartElectionGuard) -> Result<Config, ShardStartError> {
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     Config {
         cluster_name: "steadfast".into(),
         // The node triggers heartbeats for all groups at once, instead of each on its own timer. So
         // the interval only sets openraft's reply timeout.
         enable_heartbeat: false,
-        heartbeat_interval: ms(timers.answer()),
+        heartbeat_interval: ms(timers.reply_timeout()),
         // Skip followers that recently acknowledged entries. Half an interval, so that a slightly
         // early heartbeat is not suppressed by the previous one.
         heartbeat_min_interval: Some(ms(timers.heartbeat / 2).max(1)),
@@ -445,7 +419,7 @@ fn config(timers: Timers, guard: RestartGuard) -> Result<Config, ShardError> {
         // A request is bounded in bytes, by the log.
         max_payload_entries: 4_096,
         enable_pre_vote: Some(true),
-        enable_elect: !guard.is_up(),
+        enable_elect: !guard.is_active(),
         // Unsafe where the committed position may be lost, and ours is written without a sync.
         enable_leader_restore: Some(false),
         // A follower that loses acknowledged entries is stopped, see [`network`]. If one goes
@@ -454,5 +428,5 @@ fn config(timers: Timers, guard: RestartGuard) -> Result<Config, ShardError> {
         ..Config::default()
     }
     .validate()
-    .map_err(|error| ShardError::Timers(error.to_string()))
+    .map_err(|error| ShardStartError::Timers(error.to_string()))
 }

@@ -9,21 +9,20 @@ use steadfast_codec::types::LogTime;
 /// The precision of times. 32 bits of it last four years.
 const TICK_MS: u64 = 32;
 const SLOTS_MIN: usize = 1 << 10;
-/// Most keys for each slot.
 const KEYS_PER_SLOT_MAX: usize = 2;
 
 /// Times of last use, by the hashes of keys. Empty until eviction is in force.
 #[derive(Debug, Default)]
-pub(super) struct Recency {
+pub(super) struct KeyRecencyTable {
     /// When the first use was noted.
     start: LogTime,
     /// Ticks since then, from 1. The length is a power of two.
     slots: Vec<u32>,
 }
 
-impl Recency {
+impl KeyRecencyTable {
     /// Notes uses at `now`, in a shard of so many keys.
-    pub(super) fn note(&mut self, hashes: impl Iterator<Item = u32>, now: LogTime, keys: usize) {
+    pub(super) fn record_uses(&mut self, hashes: impl Iterator<Item = u32>, now: LogTime, keys: usize) {
         if self.slots.is_empty() {
             (self.start, self.slots) = (now, vec![0; SLOTS_MIN]);
         }
@@ -49,11 +48,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_of_use_outlast_the_growth_of_the_table() {
-        let mut recency = Recency::default();
+    fn last_use_times_survive_table_growth() {
+        let mut recency = KeyRecencyTable::default();
         assert_eq!(recency.idle_ms(5_000, LogTime(900)), u64::MAX);
-        recency.note([5_000].into_iter(), LogTime(1_000), 1);
-        recency.note([7].into_iter(), LogTime(1_640), 100_000);
+        recency.record_uses([5_000].into_iter(), LogTime(1_000), 1);
+        recency.record_uses([7].into_iter(), LogTime(1_640), 100_000);
         let idle = [5_000, 7, 8].map(|hash| recency.idle_ms(hash, LogTime(2_000)));
         assert_eq!(idle, [1_000, 360, u64::MAX]);
     }

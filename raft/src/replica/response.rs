@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use steadfast_codec::types::{Epoch, LogTime, NodeId, Revision, ShardId, Term, TtlMs, Value};
-use steadfast_state::values::collection::Held;
+use steadfast_codec::types::{LeaderTerm, LogTime, MapEpoch, NodeId, Revision, ShardId, TtlMs, Value};
+use steadfast_state::values::collection::ValueOrType;
 
 /// A shard's answer, and where it comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -11,9 +11,9 @@ pub struct ShardResponse<T> {
     /// The state that it reflects.
     pub header: ResponseHeader,
     /// How fresh that is.
-    pub guarantee: Guarantee,
+    pub guarantee: FreshnessGuarantee,
     /// Where the time of a write went, if the shard is led by the node that was asked.
-    pub stages: Option<Stages>,
+    pub stages: Option<WriteTimings>,
     /// What was asked for.
     pub body: T,
 }
@@ -24,28 +24,27 @@ pub struct ShardResponse<T> {
 pub struct ResponseHeader {
     /// The shard of the key.
     pub shard: ShardId,
-    /// The node whose state answered.
     pub node: NodeId,
     /// The shard's leader, as that node knows it.
     pub leader: Option<NodeId>,
     /// The term it leads in.
-    pub term: Term,
+    pub term: LeaderTerm,
     /// The shard's count of mutations as of the answer. After a write, the revision of the last key that it wrote.
     pub applied: Revision,
-    /// The shard's time as of the answer.
+    /// The shard's time as of the response.
     pub log_time: LogTime,
     /// The version of the slot map.
-    pub map_epoch: Epoch,
+    pub map_epoch: MapEpoch,
 }
 
 /// What an answer promises: never less than was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Guarantee {
+pub enum FreshnessGuarantee {
     /// It reflects every write that was acknowledged before the read began.
     Linearizable,
     /// The same, as long as the clocks of two nodes run at nearly the same rate.
     Lease,
-    /// It reflects every write that was acknowledged at least so long before the answer.
+    /// It reflects every write acknowledged at least `staleness` before the response.
     Stale {
         /// At least 1 ms, in whole milliseconds.
         staleness: Duration,
@@ -54,7 +53,7 @@ pub enum Guarantee {
 
 /// What a write took at its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stages {
+pub struct WriteTimings {
     /// Until it was part of an entry.
     pub queue: Duration,
     /// From then until a majority had it on disk, and it was applied.
@@ -63,10 +62,8 @@ pub struct Stages {
 
 /// What a read found under a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
-    /// What the key holds.
-    pub held: Held,
-    /// The key's revision.
+pub struct FoundKey {
+    pub content: ValueOrType,
     pub revision: Revision,
     /// What is left of its time to live, if it has one. At least 1 ms.
     pub expires_in: Option<TtlMs>,
@@ -74,12 +71,12 @@ pub struct Found {
 
 impl<T> ShardResponse<T> {
     /// Returns one without stages.
-    pub fn new(header: ResponseHeader, guarantee: Guarantee, body: T) -> Self {
+    pub fn new(header: ResponseHeader, guarantee: FreshnessGuarantee, body: T) -> Self {
         Self { header, guarantee, stages: None, body }
     }
 
     /// Converts its body.
-    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> ShardResponse<U> {
+    pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U) -> ShardResponse<U> {
         let Self { header, guarantee, stages, body } = self;
         ShardResponse { header, guarantee, stages, body: convert(body) }
     }
@@ -92,9 +89,8 @@ impl ResponseHeader {
     }
 }
 
-impl Found {
-    /// Returns the plain value, if it is one.
-    pub fn value(&self) -> Option<&Value> {
-        if let Held::Value(value) = &self.held { Some(value) } else { None }
+impl FoundKey {
+    pub fn string_value(&self) -> Option<&Value> {
+        if let ValueOrType::Value(value) = &self.content { Some(value) } else { None }
     }
 }

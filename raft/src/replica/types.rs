@@ -8,12 +8,12 @@ use openraft::impls::{BoxedErrorSource, EmptyNode, InlineBatch};
 use openraft::raft::responder::Responder;
 use openraft::vote::RaftLeaderId;
 use openraft::{OptionalSend, RaftTypeConfig};
-use steadfast_codec::types::{LogPosition, ReplicaId, Term, Vote};
-use steadfast_state::entry::reply::Reply;
+use steadfast_codec::types::{LeaderTerm, LogPosition, ReplicaId, Vote};
+use steadfast_state::entry::reply::CommandReply;
 
-use crate::sys::runtime::Runtime;
+use crate::sys::runtime::SeededRuntime;
 
-/// An encoded [`steadfast_state::entry::Entry`]. Cheap to clone: openraft clones each entry for every
+/// An encoded [`steadfast_state::entry::CommandEntry`]. Cheap to clone: openraft clones each entry for every
 /// follower and for apply.
 #[derive(Clone, PartialEq, Eq)]
 pub struct EncodedEntry(pub Bytes);
@@ -31,38 +31,37 @@ impl fmt::Display for EncodedEntry {
 }
 
 /// Hands the outcome of a proposal to whoever waits for it.
-pub struct OnComplete<T>(pub Box<dyn FnOnce(T) + Send>);
+pub struct CompletionCallback<T>(pub Box<dyn FnOnce(T) + Send>);
 
-impl<T> fmt::Debug for OnComplete<T> {
+impl<T> fmt::Debug for CompletionCallback<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("OnComplete")
     }
 }
 
-impl<T: OptionalSend + 'static> Responder<Types, T> for OnComplete<T> {
+impl<T: OptionalSend + 'static> Responder<OpenraftTypeConfig, T> for CompletionCallback<T> {
     fn on_complete(self, outcome: T) {
         (self.0)(outcome);
     }
 }
 
-/// openraft's type configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Types;
+pub struct OpenraftTypeConfig;
 
-impl RaftTypeConfig for Types {
+impl RaftTypeConfig for OpenraftTypeConfig {
     type D = EncodedEntry;
     /// One for each command of an entry. None for entries of Raft's own.
-    type R = Vec<Reply>;
+    type R = Vec<CommandReply>;
     type NodeId = u64;
     type Node = EmptyNode;
     type Term = u64;
-    type LeaderId = LeaderId;
+    type LeaderId = OpenraftLeaderId;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
     type Payload = EntryPayload<Self::D, Self::NodeId, Self::Node>;
     type Entry = openraft::impls::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
-    type AsyncRuntime = Runtime;
+    type AsyncRuntime = SeededRuntime;
     type Responder<T>
-        = OnComplete<T>
+        = CompletionCallback<T>
     where
         T: OptionalSend + 'static;
     type Batch<T>
@@ -72,42 +71,32 @@ impl RaftTypeConfig for Types {
     type ErrorSource = BoxedErrorSource;
 }
 
-/// openraft's name for who leads in a term.
-pub type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
-/// openraft's log id.
-pub type RaftLogId = openraft::type_config::alias::LogIdOf<Types>;
-/// openraft's vote.
-pub type RaftVote = openraft::type_config::alias::VoteOf<Types>;
-/// openraft's entry.
-pub type RaftEntry = openraft::type_config::alias::EntryOf<Types>;
-/// openraft's membership.
-pub type RaftMembership = openraft::Membership<u64, EmptyNode>;
+pub type OpenraftLeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
+pub(crate) type RaftLogId = openraft::type_config::alias::LogIdOf<OpenraftTypeConfig>;
+pub type RaftVote = openraft::type_config::alias::VoteOf<OpenraftTypeConfig>;
+pub(crate) type RaftEntry = openraft::type_config::alias::EntryOf<OpenraftTypeConfig>;
+pub(crate) type RaftMembership = openraft::Membership<u64, EmptyNode>;
 
-/// Returns our name for openraft's log id.
-pub fn position(id: &RaftLogId) -> LogPosition {
-    LogPosition { term: term(id.committed_leader_id()), index: id.index }
+pub(crate) fn to_log_position(id: &RaftLogId) -> LogPosition {
+    LogPosition { term: term_from_leader_id(id.committed_leader_id()), index: id.index }
 }
 
-/// Returns openraft's name for our log position.
-pub fn log_id(position: LogPosition) -> RaftLogId {
-    RaftLogId::new(leader_id(position.term), position.index)
+pub(crate) fn to_raft_log_id(position: LogPosition) -> RaftLogId {
+    RaftLogId::new(to_raft_leader_id(position.term), position.index)
 }
 
-/// Returns our name for openraft's vote.
-pub fn vote(vote: &RaftVote) -> Vote {
-    Vote { term: term(&vote.leader_id), committed: vote.committed }
+pub(crate) fn from_raft_vote(vote: &RaftVote) -> Vote {
+    Vote { term: term_from_leader_id(&vote.leader_id), committed: vote.committed }
 }
 
-/// Returns openraft's name for our vote.
-pub fn raft_vote(vote: Vote) -> RaftVote {
-    RaftVote { leader_id: leader_id(vote.term), committed: vote.committed }
+pub(crate) fn to_raft_vote(vote: Vote) -> RaftVote {
+    RaftVote { leader_id: to_raft_leader_id(vote.term), committed: vote.committed }
 }
 
-/// Returns our name for openraft's term.
-pub fn term(id: &LeaderId) -> Term {
-    Term { number: id.term, leader: ReplicaId(id.node_id) }
+pub(crate) fn term_from_leader_id(id: &OpenraftLeaderId) -> LeaderTerm {
+    LeaderTerm { number: id.term, leader: ReplicaId(id.node_id) }
 }
 
-fn leader_id(term: Term) -> LeaderId {
-    LeaderId { term: term.number, node_id: term.leader.0 }
+fn to_raft_leader_id(term: LeaderTerm) -> OpenraftLeaderId {
+    OpenraftLeaderId { term: term.number, node_id: term.leader.0 }
 }

@@ -19,72 +19,70 @@ use tokio::sync::Notify;
 
 use super::Shard;
 
-/// A replica's wait queues.
 #[derive(Clone, Debug, Default)]
-pub struct KeyWaits(Arc<Lines>);
+pub struct KeyWaitQueues(Arc<KeyWaitQueuesInner>);
 
 #[derive(Debug, Default)]
-struct Lines {
-    /// The number of waiters, over all keys.
+struct KeyWaitQueuesInner {
     count: AtomicUsize,
-    /// Those of single requests.
-    requests: AtomicUsize,
+    /// The waiters that are single requests.
+    single_requests: AtomicUsize,
     by_key: Mutex<BTreeMap<Key, Vec<Arc<Notify>>>>,
 }
 
 /// A registration in a key's wait queue, removed on drop.
-pub struct KeyWait {
-    waits: KeyWaits,
+pub struct KeyWaitRegistration {
+    waits: KeyWaitQueues,
     key: Key,
     woken: Arc<Notify>,
-    is_requests: bool,
+    is_single_request: bool,
 }
 
-impl KeyWaits {
+impl KeyWaitQueues {
     /// Wakes the waiters of the keys that an entry changed, once per key however often it changed,
     /// because apply holds the state's lock meanwhile.
-    pub fn wake(&self, changes: &[Key]) {
+    pub(crate) fn wake(&self, changes: &[Key]) {
         if changes.is_empty() || self.0.count.load(Ordering::Acquire) == 0 {
             return;
         }
         let changed: BTreeSet<&Key> = changes.iter().collect();
-        let lines = self.lines();
+        let lines = self.lock_queues();
         let woken = changed.into_iter().filter_map(|key| lines.get(key)).flatten();
         woken.for_each(|it| it.notify_one());
     }
 
     /// Wakes all: the state was replaced.
-    pub fn wake_all(&self) {
-        self.lines().values().flatten().for_each(|it| it.notify_one());
+    pub(crate) fn wake_all(&self) {
+        self.lock_queues().values().flatten().for_each(|it| it.notify_one());
     }
 
-    fn lines(&self) -> MutexGuard<'_, BTreeMap<Key, Vec<Arc<Notify>>>> {
+    fn lock_queues(&self) -> MutexGuard<'_, BTreeMap<Key, Vec<Arc<Notify>>>> {
         self.0.by_key.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl KeyWait {
+impl KeyWaitRegistration {
     /// Registers, for a single request or for many.
-    pub fn new(waits: KeyWaits, key: Key, is_requests: bool) -> Self {
+    pub(crate) fn new(waits: KeyWaitQueues, key: Key, is_single_request: bool) -> Self {
         let woken = Arc::new(Notify::new());
         {
-            let mut lines = waits.lines();
+            let mut lines = waits.lock_queues();
             waits.0.count.fetch_add(1, Ordering::AcqRel);
-            waits.0.requests.fetch_add(is_requests.into(), Ordering::AcqRel);
+            waits.0.single_requests.fetch_add(is_single_request.into(), Ordering::AcqRel);
             lines.entry(key.clone()).or_default().push(Arc::clone(&woken));
         }
-        Self { waits, key, woken, is_requests }
+        Self { waits, key, woken, is_single_request }
     }
 
     /// Waits until the key may have changed since this was last called, or since the beginning.
-    pub async fn woken(&self) {
+    pub(crate) async fn changed(&self) {
         self.woken.notified().await;
     }
 }
 
-impl Drop for KeyWait {
+impl Drop for KeyWaitRegistration {
     fn drop(&mut self) {
-        let mut lines = self.waits.lines();
+        let mut lines = self.waits.lock_queues();
         if let Some(line) = lines.get_mut(&self.key) {
             line.retain(|it| !Arc::ptr_eq(it, &self.woken));
             if line.is_empty() {
@@ -92,11 +90,11 @@ impl Drop for KeyWait {
             }
         }
         self.waits.0.count.fetch_sub(1, Ordering::AcqRel);
-        self.waits.0.requests.fetch_sub(self.is_requests.into(), Ordering::AcqRel);
+        self.waits.0.single_requests.fetch_sub(self.is_single_request.into(), Ordering::AcqRel);
     }
 }
 
-impl std::fmt::Debug for KeyWait {
+impl std::fmt::Debug for KeyWaitRegistration {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("KeyWait").field("key", &self.key).finish_non_exhaustive()
     }
@@ -104,18 +102,17 @@ impl std::fmt::Debug for KeyWait {
 
 impl Shard {
     /// Registers for `key`, for a single request or for many. The node limits the number.
-    pub fn wait_for(&self, key: Key, is_requests: bool) -> KeyWait {
-        KeyWait::new(self.inner.replica.waits.clone(), key, is_requests)
+    pub(crate) fn register_key_waiter(&self, key: Key, is_requests: bool) -> KeyWaitRegistration {
+        KeyWaitRegistration::new(self.inner.replica.waits.clone(), key, is_requests)
     }
 
-    /// Returns the number of waiters over all keys.
-    pub fn key_waits(&self) -> u64 {
+    pub(crate) fn key_waiter_count(&self) -> u64 {
         self.inner.replica.waits.0.count.load(Ordering::Acquire) as u64
     }
 
-    /// Returns how many of them are those of single requests.
-    pub fn waiting_requests(&self) -> usize {
-        self.inner.replica.waits.0.requests.load(Ordering::Acquire)
+    /// Returns how many waiters are single requests.
+    pub(crate) fn waiting_request_count(&self) -> usize {
+        self.inner.replica.waits.0.single_requests.load(Ordering::Acquire)
     }
 }
 
@@ -129,9 +126,9 @@ mod tests {
     #[test]
     fn key_waiters_wake_once_per_entry() {
         let key = Key::try_from(Bytes::from_static(b"a")).expect("short");
-        let waits = KeyWaits::default();
+        let waits = KeyWaitQueues::default();
         let woken = Arc::new(Notify::new());
-        waits.lines().insert(key.clone(), vec![Arc::clone(&woken)]);
+        waits.lock_queues().insert(key.clone(), vec![Arc::clone(&woken)]);
         waits.0.count.store(1, Ordering::Release);
         let mut waiting = Box::pin(woken.notified());
         assert_eq!((&mut waiting).now_or_never(), None);

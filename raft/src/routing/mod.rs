@@ -1,4 +1,4 @@
-//! Request routing. [`Router::serve`] takes a [request](request::ShardRequest) to the leader of its shard, here or on a
+//! Request routing. [`RequestRouter::serve`] takes a [request](request::ShardRequest) to the leader of its shard, here or on a
 //! peer. The router keeps no state between requests; [`confirm`] batches the quorum checks of
 //! reads.
 //!
@@ -6,17 +6,17 @@
 
 use std::sync::Arc;
 
-use steadfast_codec::types::{Epoch, Release, ShardId};
-use steadfast_state::entry::Command;
+use steadfast_codec::types::{MapEpoch, ReleaseVersion, ShardId};
+use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::MetaCommand;
 use tokio::time::{Instant, timeout_at};
 
 use self::read::MapVersionRequest;
-use self::write::ChangeRequest;
-use crate::node::api::{Refusal, RequestError, Route};
-use crate::node::context::Context;
-use crate::node::leaders::Leaders;
-use crate::node::replicas::Replicas;
+use self::write::ShardChangeRequest;
+use crate::node::api::{ForwardingMode, RequestError, RequestRefusal};
+use crate::node::context::NodeContext;
+use crate::node::leaders::LeaderBalancer;
+use crate::node::replicas::LocalReplicas;
 
 pub(crate) mod confirm;
 pub(crate) mod forward;
@@ -29,21 +29,20 @@ pub(crate) mod write;
 #[cfg(test)]
 mod tests;
 
-/// Takes requests to the shards that serve them.
-pub(crate) struct Router {
-    ctx: Arc<Context>,
-    replicas: Arc<Replicas>,
-    leaders: Arc<Leaders>,
+pub(crate) struct RequestRouter {
+    ctx: Arc<NodeContext>,
+    replicas: Arc<LocalReplicas>,
+    leaders: Arc<LeaderBalancer>,
 }
 
-impl Router {
-    pub(crate) fn new(ctx: Arc<Context>, replicas: Arc<Replicas>, leaders: Arc<Leaders>) -> Self {
+impl RequestRouter {
+    pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>, leaders: Arc<LeaderBalancer>) -> Self {
         Self { ctx, replicas, leaders }
     }
 
     /// Waits until this node's map is at least what the meta shard had when this was called.
     pub(crate) async fn wait_for_newest_map(&self, deadline: Instant) -> Result<(), String> {
-        let asked = self.serve(&MapVersionRequest, Route::Proxy, deadline).await;
+        let asked = self.serve(&MapVersionRequest, ForwardingMode::Proxy, deadline).await;
         let version = asked.map_err(|error| error.to_string())?;
         if self.wait_for_map(version, deadline).await {
             return Ok(());
@@ -56,36 +55,36 @@ impl Router {
         &self,
         command: MetaCommand,
         deadline: Instant,
-    ) -> Result<(Epoch, bool), RequestError> {
-        let change = ChangeRequest { shard: ShardId::META, command: Command::Meta(command) };
-        let (version, changed) = self.serve(&change, Route::Proxy, deadline).await?;
+    ) -> Result<(MapEpoch, bool), RequestError> {
+        let change = ShardChangeRequest { shard: ShardId::META, command: LogCommand::Meta(command) };
+        let (version, changed) = self.serve(&change, ForwardingMode::Proxy, deadline).await?;
         // The change stands even if the local table does not catch up in time.
         self.wait_for_map(version, deadline).await;
         Ok((version, changed))
     }
 
     /// Waits until this node's map is of `version` or newer. Returns `false` if it is not in time.
-    pub(crate) async fn wait_for_map(&self, version: Epoch, deadline: Instant) -> bool {
-        let mut tables = self.ctx.watch_table();
+    pub(crate) async fn wait_for_map(&self, version: MapEpoch, deadline: Instant) -> bool {
+        let mut tables = self.ctx.watch_routing_table();
         let known = tables.wait_for(|table| version <= table.version());
         timeout_at(deadline, known).await.is_ok()
     }
 
     /// Waits until every node of the cluster understands operations in its log.
-    pub(crate) async fn knows_operations(&self, deadline: Instant) -> Result<(), Refusal> {
-        let known = |release: Release| Release::V0_2 <= release;
-        if known(self.ctx.table().meta().release()) {
+    pub(crate) async fn wait_for_command_support(&self, deadline: Instant) -> Result<(), RequestRefusal> {
+        let known = |release: ReleaseVersion| ReleaseVersion::V0_2 <= release;
+        if known(self.ctx.routing_table().cluster_map().release()) {
             return Ok(());
         }
-        let mut tables = self.ctx.watch_table();
-        let reached = tables.wait_for(|table| known(table.meta().release()));
+        let mut tables = self.ctx.watch_routing_table();
+        let reached = tables.wait_for(|table| known(table.cluster_map().release()));
         if timeout_at(deadline, reached).await.is_ok_and(|reached| reached.is_ok()) {
             return Ok(());
         }
-        Err(if self.ctx.table().is_known() {
-            Refusal::OldRelease
+        Err(if self.ctx.routing_table().is_known() {
+            RequestRefusal::OldRelease
         } else {
-            self.replicas.no_replica()
+            self.replicas.no_map_refusal()
         })
     }
 }

@@ -1,37 +1,38 @@
-//! Requests that only read. A read never guarantees less than was asked for (D6).
+//! Requests that only read. A read never guarantees less than was asked for (decision 13).
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use steadfast_codec::types::{Epoch, Key, ShardId};
-use steadfast_codec::{DecodeError, Encode, Format, LIST32, Sink, Source};
-use steadfast_state::entry::call::{Call, Output};
+use steadfast_codec::types::{Key, MapEpoch, ShardId};
+use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, FieldFormat, LIST32};
+use steadfast_state::entry::call::{CallReply, RedisCall};
 use tokio::time::Instant;
 
-use super::Router;
+use super::RequestRouter;
 use super::forward::{expect_tag, request_tag, response_tag};
-use super::request::{Attempt, AttemptError, Destination, ShardRequest};
+use super::request::{AttemptResult, ServeAttemptError, ShardDestination, ShardRequest};
 use crate::mutant::Mutant;
 use crate::node::api::{
-    Bound, Consistency, Found, Guarantee, Refusal, ResponseHeader, Scan, ScanPage, ShardResponse,
+    FoundKey, FreshnessGuarantee, InflightLimit, KeyScanRequest, ReadConsistency, RequestRefusal, ResponseHeader,
+    ShardResponse, ShardScanPage,
 };
 use crate::replica::Shard;
-use crate::replica::lookup::{Query, ReadFailure};
+use crate::replica::lookup::{ReadQuery, ShardReadError};
 
 /// Reads a key, or runs read-only calls.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ReadRequest<Q> {
     pub(crate) query: Q,
-    pub(crate) consistency: Consistency,
+    pub(crate) consistency: ReadConsistency,
 }
 
 /// Lists keys of a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ScanRequest {
     pub(crate) shard: ShardId,
-    pub(crate) scan: Scan,
-    pub(crate) consistency: Consistency,
+    pub(crate) scan: KeyScanRequest,
+    pub(crate) consistency: ReadConsistency,
 }
 
 /// Counts the changes of the cluster's map, linearizably. Nodes ask this of one another; no client can.
@@ -39,42 +40,42 @@ pub(crate) struct ScanRequest {
 pub(crate) struct MapVersionRequest;
 
 /// The bytes of a query and of what it finds.
-pub(crate) trait ForwardedQuery: Query + Encode {
+pub(crate) trait ForwardedQuery: ReadQuery + Encode {
     const REQUEST_TAG: u8;
     const RESPONSE_TAG: u8;
 
-    fn put_body(body: &Self::Body, out: &mut impl Sink);
-    fn get_body(input: &mut Bytes) -> Result<Self::Body, DecodeError>;
+    fn encode_body(body: &Self::Body, out: &mut impl ByteSink);
+    fn decode_body(input: &mut Bytes) -> Result<Self::Body, DecodeError>;
 }
 
-/// A zero byte, or a [`Found`], whose first byte is never zero.
+/// A zero byte, or a [`FoundKey`], whose first byte is never zero.
 impl ForwardedQuery for Key {
     const REQUEST_TAG: u8 = request_tag::GET;
     const RESPONSE_TAG: u8 = response_tag::FOUND;
 
-    fn put_body(found: &Option<Found>, out: &mut impl Sink) {
+    fn encode_body(found: &Option<FoundKey>, out: &mut impl ByteSink) {
         match found {
             Some(found) => found.put(out),
             None => 0_u8.put(out),
         }
     }
 
-    fn get_body(input: &mut Bytes) -> Result<Option<Found>, DecodeError> {
+    fn decode_body(input: &mut Bytes) -> Result<Option<FoundKey>, DecodeError> {
         if input.starts_with(&[0]) { input.skip(1).map(|()| None) } else { input.read().map(Some) }
     }
 }
 
 /// As the outputs of a batch that ran.
-impl ForwardedQuery for Vec<Call> {
+impl ForwardedQuery for Vec<RedisCall> {
     const REQUEST_TAG: u8 = request_tag::CALLS;
-    const RESPONSE_TAG: u8 = response_tag::OUTPUTS;
+    const RESPONSE_TAG: u8 = response_tag::RESPONSE_OUTPUTS;
 
-    fn put_body(outputs: &Vec<Output>, out: &mut impl Sink) {
+    fn encode_body(outputs: &Vec<CallReply>, out: &mut impl ByteSink) {
         true.put(out);
         LIST32.put(outputs, out);
     }
 
-    fn get_body(input: &mut Bytes) -> Result<Vec<Output>, DecodeError> {
+    fn decode_body(input: &mut Bytes) -> Result<Vec<CallReply>, DecodeError> {
         expect_tag(input.read()?, 1)?;
         LIST32.get(input)
     }
@@ -83,239 +84,230 @@ impl ForwardedQuery for Vec<Call> {
 impl<Q: ForwardedQuery> ShardRequest for ReadRequest<Q> {
     type Response = ShardResponse<Q::Body>;
 
-    fn destination(&self) -> Destination {
-        Destination::OwnerOf(self.query.slot().expect("a client's read concerns a key"))
+    fn destination(&self) -> ShardDestination {
+        ShardDestination::OwnerOf(self.query.slot().expect("a client's read concerns a key"))
     }
 
-    fn only_reads(&self) -> bool {
+    fn is_read_only(&self) -> bool {
         true
     }
 
-    fn takes_any_replica(&self) -> bool {
-        matches!(self.consistency, Consistency::Stale { .. }) || Mutant::FollowerRead.is_on()
+    fn allows_any_replica(&self) -> bool {
+        matches!(self.consistency, ReadConsistency::Stale { .. }) || Mutant::FollowerRead.is_enabled()
     }
 
-    async fn serve(
-        &self,
-        router: &Router,
-        shard: &Shard,
-        deadline: Instant,
-    ) -> Attempt<Self::Response> {
-        let response = read(shard, &self.query, self.consistency, deadline).await;
+    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
+        let response = read_shard(shard, &self.query, self.consistency, deadline).await;
         router.finish_read(shard, &self.query, response)
     }
 
     /// A lease is the leader's. This promises as much, and says what it is.
     fn serve_at_follower<'a>(
         &'a self,
-        router: &'a Router,
+        router: &'a RequestRouter,
         shard: &'a Shard,
         deadline: Instant,
-    ) -> Option<BoxFuture<'a, Attempt<Self::Response>>> {
+    ) -> Option<BoxFuture<'a, AttemptResult<Self::Response>>> {
         Some(Box::pin(async move {
             router.finish_read(shard, &self.query, shard.read_by_index(&self.query, deadline).await)
         }))
     }
 
-    fn put_request(&self, out: &mut impl Sink) {
+    fn encode_request(&self, out: &mut impl ByteSink) {
         (Q::REQUEST_TAG, self.consistency, &self.query).put(out);
     }
 
-    fn put_response(&self, response: &Self::Response, out: &mut impl Sink) {
+    fn encode_response(&self, response: &Self::Response, out: &mut impl ByteSink) {
         (Q::RESPONSE_TAG, &response.header, response.guarantee).put(out);
-        Q::put_body(&response.body, out);
+        Q::encode_body(&response.body, out);
     }
 
-    fn get_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError> {
+    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError> {
         expect_tag(tag, Q::RESPONSE_TAG)?;
-        Ok(ShardResponse::new(input.read()?, input.read()?, Q::get_body(input)?))
+        Ok(ShardResponse::new(input.read()?, input.read()?, Q::decode_body(input)?))
     }
 
-    fn add_transit(&self, response: &mut Self::Response, time: Duration) -> Result<(), Refusal> {
+    fn add_transit_time(&self, response: &mut Self::Response, time: Duration) -> Result<(), RequestRefusal> {
         add_staleness(response, time, self.consistency)
     }
 }
 
 impl ShardRequest for ScanRequest {
-    type Response = ShardResponse<ScanPage>;
+    type Response = ShardResponse<ShardScanPage>;
 
-    fn destination(&self) -> Destination {
-        Destination::Shard(self.shard)
+    fn destination(&self) -> ShardDestination {
+        ShardDestination::Shard(self.shard)
     }
 
-    fn only_reads(&self) -> bool {
+    fn is_read_only(&self) -> bool {
         true
     }
 
-    fn takes_any_replica(&self) -> bool {
-        matches!(self.consistency, Consistency::Stale { .. })
+    fn allows_any_replica(&self) -> bool {
+        matches!(self.consistency, ReadConsistency::Stale { .. })
     }
 
-    async fn serve(
-        &self,
-        router: &Router,
-        shard: &Shard,
-        deadline: Instant,
-    ) -> Attempt<Self::Response> {
-        let scanned = scan(shard, &self.scan, self.consistency, deadline).await;
+    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
+        let scanned = scan_shard(shard, &self.scan, self.consistency, deadline).await;
         let (page, guarantee) = scanned.map_err(|failure| router.map_read_error(shard, failure))?;
         let (applied, log_time, map_epoch) = (page.applied, page.log_time, page.epoch);
-        let header =
-            ResponseHeader { applied, log_time, map_epoch, ..shard.header_and_content().0 };
+        let header = ResponseHeader { applied, log_time, map_epoch, ..shard.header_and_content().0 };
         Ok(ShardResponse::new(header, guarantee, page))
     }
 
-    fn put_request(&self, out: &mut impl Sink) {
+    fn encode_request(&self, out: &mut impl ByteSink) {
         let Self { shard, scan, consistency } = self;
-        if let Consistency::Stale { .. } = consistency {
-            (request_tag::STALE_SCAN, shard, consistency, scan).put(out);
+        if let ReadConsistency::Stale { .. } = consistency {
+            (request_tag::REQUEST_STALE_SCAN, shard, consistency, scan).put(out);
         } else {
-            (request_tag::SCAN, shard, scan).put(out);
+            (request_tag::REQUEST_SCAN, shard, scan).put(out);
         }
     }
 
-    fn put_response(&self, response: &Self::Response, out: &mut impl Sink) {
+    fn encode_response(&self, response: &Self::Response, out: &mut impl ByteSink) {
         let ShardResponse { header, guarantee, body, .. } = response;
-        if let Guarantee::Stale { .. } = guarantee {
+        if let FreshnessGuarantee::Stale { .. } = guarantee {
             (response_tag::STALE_PAGE, header, guarantee, body).put(out);
         } else {
             (response_tag::PAGE, header, body).put(out);
         }
     }
 
-    fn get_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError> {
+    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError> {
         if tag == response_tag::STALE_PAGE {
             return Ok(ShardResponse::new(input.read()?, input.read()?, input.read()?));
         }
         expect_tag(tag, response_tag::PAGE)?;
-        Ok(ShardResponse::new(input.read()?, Guarantee::Linearizable, input.read()?))
+        Ok(ShardResponse::new(input.read()?, FreshnessGuarantee::Linearizable, input.read()?))
     }
 
-    fn add_transit(&self, response: &mut Self::Response, time: Duration) -> Result<(), Refusal> {
+    fn add_transit_time(&self, response: &mut Self::Response, time: Duration) -> Result<(), RequestRefusal> {
         add_staleness(response, time, self.consistency)
     }
 }
 
 impl ShardRequest for MapVersionRequest {
-    type Response = Epoch;
+    type Response = MapEpoch;
 
-    fn destination(&self) -> Destination {
-        Destination::Shard(ShardId::META)
+    fn destination(&self) -> ShardDestination {
+        ShardDestination::Shard(ShardId::META)
     }
 
-    fn only_reads(&self) -> bool {
+    fn is_read_only(&self) -> bool {
         true
     }
 
-    async fn serve(&self, router: &Router, shard: &Shard, deadline: Instant) -> Attempt<Epoch> {
-        shard.confirm(deadline).await.map_err(|failure| router.map_read_error(shard, failure))?;
-        Ok(shard.content().state.meta().version())
+    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<MapEpoch> {
+        shard.linearizable_barrier(deadline).await.map_err(|failure| router.map_read_error(shard, failure))?;
+        Ok(shard.content().state.cluster_map().version())
     }
 
-    fn put_request(&self, out: &mut impl Sink) {
-        request_tag::MAP_VERSION.put(out);
+    fn encode_request(&self, out: &mut impl ByteSink) {
+        request_tag::REQUEST_MAP_VERSION.put(out);
     }
 
-    fn put_response(&self, version: &Epoch, out: &mut impl Sink) {
-        (response_tag::MAP, version, false).put(out);
+    fn encode_response(&self, version: &MapEpoch, out: &mut impl ByteSink) {
+        (response_tag::RESPONSE_MAP, version, false).put(out);
     }
 
-    fn get_response(&self, tag: u8, input: &mut Bytes) -> Result<Epoch, DecodeError> {
-        expect_tag(tag, response_tag::MAP)?;
-        input.read().map(|(version, _changed): (Epoch, bool)| version)
+    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<MapEpoch, DecodeError> {
+        expect_tag(tag, response_tag::RESPONSE_MAP)?;
+        input.read().map(|(version, _changed): (MapEpoch, bool)| version)
     }
 }
 
-impl Router {
-    fn finish_read<Q: Query>(
+impl RequestRouter {
+    fn finish_read<Q: ReadQuery>(
         &self,
         shard: &Shard,
         query: &Q,
-        response: Result<ShardResponse<Q::Body>, ReadFailure>,
-    ) -> Attempt<ShardResponse<Q::Body>> {
+        response: Result<ShardResponse<Q::Body>, ShardReadError>,
+    ) -> AttemptResult<ShardResponse<Q::Body>> {
         let response = response.map_err(|failure| self.map_read_error(shard, failure))?;
-        shard.count_hits(query, &response.body);
+        shard.count_hits_and_misses(query, &response.body);
         Ok(response)
     }
 
-    fn map_read_error(&self, replica: &Shard, failure: ReadFailure) -> AttemptError {
-        let (shard, node) = (replica.group().shard, self.ctx.me());
+    fn map_read_error(&self, replica: &Shard, failure: ShardReadError) -> ServeAttemptError {
+        let (shard, node) = (replica.group().shard, self.ctx.node_id());
         match failure {
-            ReadFailure::NotLeader | ReadFailure::Deadline | ReadFailure::NotOwner(_) => {
-                AttemptError::Retry(None)
+            ShardReadError::NotLeader | ShardReadError::Deadline | ShardReadError::NotOwner(_) => {
+                ServeAttemptError::Retry(None)
             }
-            ReadFailure::Overloaded => Refusal::Overloaded { bound: Bound::Reads }.into(),
-            ReadFailure::TooStale(staleness) => {
-                Refusal::TooStale { shard, node, staleness_ms: staleness.map(millis) }.into()
+            ShardReadError::Overloaded => RequestRefusal::Overloaded { bound: InflightLimit::Reads }.into(),
+            ShardReadError::TooStale(staleness) => {
+                RequestRefusal::TooStale { shard, node, staleness_ms: staleness.map(to_millis) }.into()
             }
-            ReadFailure::Behind { applied, wanted } => {
-                Refusal::Behind { shard, node, applied, wanted }.into()
+            ShardReadError::Behind { applied, wanted } => {
+                RequestRefusal::Behind { shard, node, applied, wanted }.into()
             }
             // One that went elsewhere has not halted: another will do.
-            ReadFailure::Halted if !self.ctx.table().lists(replica.group(), replica.me()) => {
-                AttemptError::Retry(None)
+            ShardReadError::Halted
+                if !self.ctx.routing_table().lists_replica(replica.group(), replica.replica_id()) =>
+            {
+                ServeAttemptError::Retry(None)
             }
-            ReadFailure::Halted => self.halted(replica).into(),
+            ShardReadError::Halted => self.halted_refusal(replica).into(),
         }
     }
 }
 
-async fn read<Q: Query>(
+async fn read_shard<Q: ReadQuery>(
     shard: &Shard,
     query: &Q,
-    consistency: Consistency,
+    consistency: ReadConsistency,
     deadline: Instant,
-) -> Result<ShardResponse<Q::Body>, ReadFailure> {
+) -> Result<ShardResponse<Q::Body>, ShardReadError> {
     match consistency {
-        Consistency::Linearizable => {}
-        Consistency::Lease => {
+        ReadConsistency::Linearizable => {}
+        ReadConsistency::Lease => {
             if let Some(response) = shard.read_by_lease(query, deadline).await? {
                 return Ok(response);
             }
         }
-        Consistency::Stale { max_staleness, min_applied } => {
+        ReadConsistency::Stale { max_staleness, min_applied } => {
             if let Some(wanted) = min_applied {
-                shard.applied_at_least(wanted, deadline).await?;
+                shard.wait_for_revision(wanted, deadline).await?;
             }
             return shard.read_stale(query, max_staleness, deadline).await;
         }
     }
-    shard.read(query, deadline).await
+    shard.read_linearizable(query, deadline).await
 }
 
-async fn scan(
+async fn scan_shard(
     shard: &Shard,
-    scan: &Scan,
-    consistency: Consistency,
+    scan: &KeyScanRequest,
+    consistency: ReadConsistency,
     deadline: Instant,
-) -> Result<(ScanPage, Guarantee), ReadFailure> {
-    let Consistency::Stale { max_staleness, min_applied } = consistency else {
-        return Ok((shard.scan(scan, deadline).await?, Guarantee::Linearizable));
+) -> Result<(ShardScanPage, FreshnessGuarantee), ShardReadError> {
+    let ReadConsistency::Stale { max_staleness, min_applied } = consistency else {
+        return Ok((shard.scan_linearizable(scan, deadline).await?, FreshnessGuarantee::Linearizable));
     };
     if let Some(wanted) = min_applied {
-        shard.applied_at_least(wanted, deadline).await?;
+        shard.wait_for_revision(wanted, deadline).await?;
     }
     let (page, staleness) = shard.scan_stale(scan, max_staleness, deadline).await?;
-    Ok((page, Guarantee::Stale { staleness }))
+    Ok((page, FreshnessGuarantee::Stale { staleness }))
 }
 
 /// Adds the time in transit to a stale response's age, and refuses it if that is too much.
 fn add_staleness<T>(
     response: &mut ShardResponse<T>,
     transit: Duration,
-    consistency: Consistency,
-) -> Result<(), Refusal> {
-    let Guarantee::Stale { staleness } = &mut response.guarantee else { return Ok(()) };
-    *staleness += Duration::from_millis(millis(transit) + 1);
-    if let Consistency::Stale { max_staleness: Some(max), .. } = consistency
+    consistency: ReadConsistency,
+) -> Result<(), RequestRefusal> {
+    let FreshnessGuarantee::Stale { staleness } = &mut response.guarantee else { return Ok(()) };
+    *staleness += Duration::from_millis(to_millis(transit) + 1);
+    if let ReadConsistency::Stale { max_staleness: Some(max), .. } = consistency
         && max < *staleness
     {
         let ResponseHeader { shard, node, .. } = response.header;
-        return Err(Refusal::TooStale { shard, node, staleness_ms: Some(millis(*staleness)) });
+        return Err(RequestRefusal::TooStale { shard, node, staleness_ms: Some(to_millis(*staleness)) });
     }
     Ok(())
 }
 
-fn millis(duration: Duration) -> u64 {
+fn to_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -5,87 +5,87 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use steadfast_codec::types::{NodeId, ShardId, Slot};
-use steadfast_codec::{DecodeError, Sink};
+use steadfast_codec::{ByteSink, DecodeError};
 use tokio::time::Instant;
 
-use super::Router;
-use crate::node::api::{Refusal, RequestError, UnknownOutcome};
+use super::RequestRouter;
+use crate::node::api::{RequestError, RequestRefusal, UnknownOutcomeCause};
 use crate::replica::Shard;
 
 /// Something that is asked of one shard, with a response of its own type.
 pub(crate) trait ShardRequest: Send + Sync {
     type Response: Send;
 
-    fn destination(&self) -> Destination;
+    fn destination(&self) -> ShardDestination;
 
-    /// Whether it changes nothing, and so may be sent again whatever became of it.
-    fn only_reads(&self) -> bool;
+    /// A read-only request may be resent whatever its outcome.
+    fn is_read_only(&self) -> bool;
 
     /// Whether any replica may serve it, not the leader's alone.
-    fn takes_any_replica(&self) -> bool {
+    fn allows_any_replica(&self) -> bool {
         false
     }
 
     /// Serves it with the local replica.
     fn serve(
         &self,
-        router: &Router,
+        router: &RequestRouter,
         shard: &Shard,
         deadline: Instant,
-    ) -> impl Future<Output = Attempt<Self::Response>> + Send;
+    ) -> impl Future<Output = AttemptResult<Self::Response>> + Send;
 
     /// Serves it linearizably with a replica that does not lead, if that is possible.
     fn serve_at_follower<'a>(
         &'a self,
-        _router: &'a Router,
+        _router: &'a RequestRouter,
         _shard: &'a Shard,
         _deadline: Instant,
-    ) -> Option<BoxFuture<'a, Attempt<Self::Response>>> {
+    ) -> Option<BoxFuture<'a, AttemptResult<Self::Response>>> {
         None
     }
 
-    /// Appends it as it is [forwarded](super::forward), beginning with a tag.
-    fn put_request(&self, out: &mut impl Sink);
+    /// Appends it is [forwarded](super::forward_to_leader), beginning with a tag.
+    fn encode_request(&self, out: &mut impl ByteSink);
 
     /// Appends its response, beginning with a tag.
-    fn put_response(&self, response: &Self::Response, out: &mut impl Sink);
+    fn encode_response(&self, response: &Self::Response, out: &mut impl ByteSink);
 
     /// Reads the response that follows `tag`.
-    fn get_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError>;
+    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError>;
 
     /// Accounts for the time that a peer's response took.
-    fn add_transit(&self, _response: &mut Self::Response, _time: Duration) -> Result<(), Refusal> {
+    fn add_transit_time(&self, _response: &mut Self::Response, _time: Duration) -> Result<(), RequestRefusal> {
         Ok(())
     }
 }
 
 /// Which shard a request is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Destination {
+pub(crate) enum ShardDestination {
     OwnerOf(Slot),
     Shard(ShardId),
 }
 
 /// The result of asking one replica.
-pub(crate) type Attempt<T> = Result<T, AttemptError>;
+pub(crate) type AttemptResult<T> = Result<T, ServeAttemptError>;
 
 /// Why an attempt gave no response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum AttemptError {
+pub(crate) enum ServeAttemptError {
     /// Not applied, and worth retrying: at this leader, if one was named.
     Retry(Option<NodeId>),
-    /// It ends here.
+    /// It must not be retried.
     Failed(RequestError),
 }
 
-impl From<Refusal> for AttemptError {
-    fn from(refusal: Refusal) -> Self {
+impl From<RequestRefusal> for ServeAttemptError {
+    fn from(refusal: RequestRefusal) -> Self {
         Self::Failed(RequestError::NotApplied(refusal))
     }
 }
 
-impl From<UnknownOutcome> for AttemptError {
-    fn from(unknown: UnknownOutcome) -> Self {
+impl From<UnknownOutcomeCause> for ServeAttemptError {
+    fn from(unknown: UnknownOutcomeCause) -> Self {
         Self::Failed(RequestError::Unknown(unknown))
     }
 }

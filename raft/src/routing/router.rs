@@ -13,31 +13,31 @@
 //! A leader whose disk is full refuses a write before it is proposed, and hands over. The write waits
 //! for the next leader, as long as a majority has room.
 //!
-//! A forwarded request is never forwarded again. One whose [`Route`] forbids forwarding waits for a
-//! leader and is told where it is, or reads from a follower ([`crate::replica::read::read_index`]).
+//! A forwarded request is never forwarded again. One whose [`ForwardingMode`] forbids forwarding waits for a
+//! leader and is told where it is, or reads from a follower ([`crate::replica::decode_local_request::read_index`]).
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use steadfast_codec::types::{GroupId, NodeId, ShardId};
-use steadfast_state::entry::meta::Phase;
+use steadfast_state::entry::meta::GroupPhase;
 use tokio::time::Instant;
 
-use super::Router;
+use super::RequestRouter;
 use super::forward;
-use super::request::{Attempt, AttemptError, Destination, ShardRequest};
-use crate::node::api::{Redirect, Refusal, RequestError, Route, UnknownOutcome};
+use super::request::{AttemptResult, ServeAttemptError, ShardDestination, ShardRequest};
+use crate::node::api::{ForwardingMode, Redirect, RequestError, RequestRefusal, UnknownOutcomeCause};
 use crate::node::context::RoutingTable;
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
-use crate::transport::frame::Kind;
-use crate::transport::link::NoAnswer;
-use crate::transport::peer::Peer;
+use crate::transport::frame::PeerRequestKind;
+use crate::transport::link::PeerResponseError;
+use crate::transport::peer::PeerHandle;
 
 /// The first pause between retries. It doubles, and resets when leadership changes, because a new
 /// leader refuses only until a quorum has heard from it.
-const RETRY_MIN: Duration = Duration::from_millis(1);
-const RETRY_MAX: Duration = Duration::from_millis(50);
+const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(1);
+const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(50);
 /// Extra wait for a forwarded request: the leader's verdict at the deadline beats a timeout.
 const FORWARD_GRACE: Duration = Duration::from_millis(200);
 /// How long a write waits for a leader with a full disk to hand over: there may be no successor.
@@ -45,7 +45,7 @@ const HANDOVER_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The leaders that have refused a write because their disks are full.
 #[derive(Default)]
-struct FullDisks {
+struct DiskFullLeaders {
     nodes: Vec<NodeId>,
     since: Option<Instant>,
 }
@@ -55,68 +55,64 @@ pub(crate) struct RouteTarget {
     table: Arc<RoutingTable>,
     /// The shard; `None` while the map is not known.
     pub(crate) shard: Option<ShardId>,
-    /// Its replica here, if there is one.
-    pub(crate) here: Option<Shard>,
+    pub(crate) local_replica: Option<Shard>,
 }
 
-impl Router {
-    /// Serves a client's request, here or wherever its shard is led.
+impl RequestRouter {
     pub(crate) async fn serve<R: ShardRequest>(
         &self,
         request: &R,
-        route: Route,
+        route: ForwardingMode,
         deadline: Instant,
     ) -> Result<R::Response, RequestError> {
         let started = Instant::now();
-        let (mut told, mut tries, mut pause) = (None, 0, RETRY_MIN);
-        let mut full = FullDisks::default();
+        let (mut told, mut tries, mut pause) = (None, 0, RETRY_BACKOFF_MIN);
+        let mut full = DiskFullLeaders::default();
         loop {
-            let target = self.target(request.destination());
-            let attempt = match (&target.here, route) {
-                (Some(shard), _) if request.takes_any_replica() => {
-                    request.serve(self, shard, deadline).await
+            let target = self.resolve_target(request.destination());
+            let attempt = match (&target.local_replica, route) {
+                (Some(shard), _) if request.allows_any_replica() => request.serve(self, shard, deadline).await,
+                (_, ForwardingMode::Redirect | ForwardingMode::Local) => {
+                    self.serve_without_forwarding(&target, request, route, deadline).await
                 }
-                (_, Route::Redirect | Route::Local) => {
-                    self.here_alone(&target, request, route, deadline).await
-                }
-                (Some(shard), Route::Proxy) => self.at_leader(shard, request, deadline).await,
-                (None, Route::Proxy) => {
-                    self.refuse_at_once(&target).map_err(RequestError::NotApplied)?;
-                    let node = self.node_to_ask(&target, told, tries);
-                    self.at(&target, node, request, deadline).await
+                (Some(shard), ForwardingMode::Proxy) => self.serve_at_known_leader(shard, request, deadline).await,
+                (None, ForwardingMode::Proxy) => {
+                    self.check_can_serve(&target).map_err(RequestError::NotApplied)?;
+                    let node = self.pick_forward_node(&target, told, tries);
+                    self.serve_via_node(&target, node, request, deadline).await
                 }
             };
             let leader = match attempt {
-                Ok(answer) => return Ok(answer),
-                Err(AttemptError::Failed(RequestError::Unknown(_))) if request.only_reads() => None,
-                Err(AttemptError::Failed(RequestError::NotApplied(Refusal::DiskFull { node })))
-                    if Instant::now() + RETRY_MAX < deadline
+                Ok(response) => return Ok(response),
+                Err(ServeAttemptError::Failed(RequestError::Unknown(_))) if request.is_read_only() => None,
+                Err(ServeAttemptError::Failed(RequestError::NotApplied(RequestRefusal::DiskFull { node })))
+                    if Instant::now() + RETRY_BACKOFF_MAX < deadline
                         && self.expects_handover(&target, node, &mut full) =>
                 {
                     None
                 }
-                Err(AttemptError::Failed(error)) => return Err(self.noted(error)),
-                Err(AttemptError::Retry(leader)) => leader,
+                Err(ServeAttemptError::Failed(error)) => return Err(self.record_memory_refusal(error)),
+                Err(ServeAttemptError::Retry(leader)) => leader,
             };
             let now = Instant::now();
             if deadline <= now {
-                return Err(RequestError::NotApplied(self.gave_up(&target, started)));
+                return Err(RequestError::NotApplied(self.deadline_refusal(&target, started)));
             }
             tries += 1;
             // What somebody says is followed at once, but not twice in a row.
-            let is_news = target.here.is_none() && leader.is_some() && told.is_none();
+            let is_news = target.local_replica.is_none() && leader.is_some() && told.is_none();
             told = leader;
             if !is_news {
                 let until = deadline.min(now + pause);
-                let changed = tokio::time::timeout_at(until, Box::pin(self.changed(&target))).await;
-                pause = if changed.is_ok() { RETRY_MIN } else { RETRY_MAX.min(2 * pause) };
+                let changed = tokio::time::timeout_at(until, Box::pin(self.wait_for_route_change(&target))).await;
+                pause = if changed.is_ok() { RETRY_BACKOFF_MIN } else { RETRY_BACKOFF_MAX.min(2 * pause) };
             }
         }
     }
 
     /// Records that the disk of `leader` is full. Returns whether another node may soon take the write.
-    fn expects_handover(&self, target: &RouteTarget, leader: NodeId, full: &mut FullDisks) -> bool {
-        let Some(record) = target.shard.and_then(|shard| target.table.record(shard)) else {
+    fn expects_handover(&self, target: &RouteTarget, leader: NodeId, full: &mut DiskFullLeaders) -> bool {
+        let Some(record) = target.shard.and_then(|shard| target.table.shard_record(shard)) else {
             return false;
         };
         if !full.nodes.contains(&leader) {
@@ -124,8 +120,8 @@ impl Router {
         }
         let has_room = |node: &NodeId| match self.ctx.transport().peer(*node) {
             _ if full.nodes.contains(node) => false,
-            Some(peer) => peer.is_connected() && !self.leaders.is_full(*node),
-            None => *node == self.ctx.me() && !self.ctx.directory.wal().is_disk_full(),
+            Some(peer) => peer.is_connected() && !self.leaders.is_peer_disk_full(*node),
+            None => *node == self.ctx.node_id() && !self.ctx.directory.wal().is_disk_full(),
         };
         let with_room = record.replicas.iter().map(|it| it.node()).filter(has_room).count();
         let waited = full.since.get_or_insert_with(Instant::now).elapsed();
@@ -133,31 +129,31 @@ impl Router {
     }
 
     /// Passes an error on, and records for the status if this node's memory caused it.
-    pub(super) fn noted(&self, error: RequestError) -> RequestError {
-        if let RequestError::NotApplied(Refusal::MemoryFull { node, .. }) = &error
-            && *node == self.ctx.me()
+    pub(super) fn record_memory_refusal(&self, error: RequestError) -> RequestError {
+        if let RequestError::NotApplied(RequestRefusal::MemoryFull { node, .. }) = &error
+            && *node == self.ctx.node_id()
         {
-            self.ctx.note_memory_refusal(self.replicas.state_bytes());
+            self.ctx.record_memory_refusal(self.replicas.state_bytes());
         }
         error
     }
 
-    pub(crate) fn target(&self, destination: Destination) -> RouteTarget {
-        let table = self.ctx.table();
+    pub(crate) fn resolve_target(&self, destination: ShardDestination) -> RouteTarget {
+        let table = self.ctx.routing_table();
         let shard = match destination {
-            Destination::OwnerOf(slot) => table.shard_of(slot),
-            Destination::Shard(shard) => Some(shard),
+            ShardDestination::OwnerOf(slot) => table.shard_for_slot(slot),
+            ShardDestination::Shard(shard) => Some(shard),
         };
-        let here = shard.and_then(|shard| self.replicas.get(shard));
-        RouteTarget { table, shard, here }
+        let local_replica = shard.and_then(|shard| self.replicas.get(shard));
+        RouteTarget { table, shard, local_replica }
     }
 
-    /// Waits until another attempt may go another way.
-    async fn changed(&self, target: &RouteTarget) {
-        let mut tables = self.ctx.watch_table();
+    /// Waits until a retry may take another route.
+    async fn wait_for_route_change(&self, target: &RouteTarget) {
+        let mut tables = self.ctx.watch_routing_table();
         let led_anew = async {
-            match &target.here {
-                Some(shard) => shard.leadership_changed().await,
+            match &target.local_replica {
+                Some(shard) => shard.wait_leadership_change().await,
                 None => std::future::pending().await,
             }
         };
@@ -168,153 +164,144 @@ impl Router {
         }
     }
 
-    /// Goes to the leader that the replica here knows.
-    async fn at_leader<R: ShardRequest>(
+    async fn serve_at_known_leader<R: ShardRequest>(
         &self,
         shard: &Shard,
         request: &R,
         deadline: Instant,
-    ) -> Attempt<R::Response> {
+    ) -> AttemptResult<R::Response> {
         match shard.leadership().leader {
-            Some(leader) if leader == shard.me() => request.serve(self, shard, deadline).await,
-            Some(leader) => self.elsewhere(shard.group(), leader.node(), request, deadline).await,
-            None => Err(AttemptError::Retry(None)),
+            Some(leader) if leader == shard.replica_id() => request.serve(self, shard, deadline).await,
+            Some(leader) => self.forward_to_node(shard.group(), leader.node(), request, deadline).await,
+            None => Err(ServeAttemptError::Retry(None)),
         }
     }
 
     /// Serves a request that is not to be forwarded, if the replica here leads, or is enough.
-    async fn here_alone<R: ShardRequest>(
+    async fn serve_without_forwarding<R: ShardRequest>(
         &self,
         target: &RouteTarget,
         request: &R,
-        route: Route,
+        route: ForwardingMode,
         deadline: Instant,
-    ) -> Attempt<R::Response> {
-        match &target.here {
-            Some(shard) if shard.leadership().leader == Some(shard.me()) => {
+    ) -> AttemptResult<R::Response> {
+        match &target.local_replica {
+            Some(shard) if shard.leadership().leader == Some(shard.replica_id()) => {
                 return request.serve(self, shard, deadline).await;
             }
-            Some(shard) if route == Route::Local => {
+            Some(shard) if route == ForwardingMode::Local => {
                 if let Some(read) = request.serve_at_follower(self, shard, deadline) {
                     return read.await;
                 }
             }
             Some(_) => {}
-            None => self.refuse_at_once(target)?,
+            None => self.check_can_serve(target)?,
         }
-        let elsewhere = self.led_elsewhere(target).map(RequestError::Redirect);
-        Err(elsewhere.map_or(AttemptError::Retry(None), AttemptError::Failed))
+        let redirect = self.redirect_target(target).map(RequestError::Redirect);
+        Err(redirect.map_or(ServeAttemptError::Retry(None), ServeAttemptError::Failed))
     }
 
     /// Returns where to redirect a request. An unreachable leader may be dead, so it is not named.
-    pub(crate) fn led_elsewhere(&self, target: &RouteTarget) -> Option<Redirect> {
+    pub(crate) fn redirect_target(&self, target: &RouteTarget) -> Option<Redirect> {
         let shard = target.shard?;
-        let (nodes, leads) = match &target.here {
+        let (nodes, is_leader) = match &target.local_replica {
             Some(here) => (vec![here.leadership().leader?.node()], true),
-            None => (self.ctx.other_nodes(&target.table.meta().replicas(shard)), false),
+            None => (self.ctx.other_nodes(&target.table.cluster_map().replicas(shard)), false),
         };
         nodes.into_iter().find_map(|node| {
-            let peer = self.ctx.transport().peer(node).filter(Peer::is_connected)?;
-            Some(Redirect { shard, node, leads, http: peer.announced()?.http })
+            let peer = self.ctx.transport().peer(node).filter(PeerHandle::is_connected)?;
+            Some(Redirect { shard, node, is_leader, http: peer.announcement()?.http })
         })
     }
 
     /// Goes to `node`, for a shard without a replica here.
-    async fn at<R: ShardRequest>(
+    async fn serve_via_node<R: ShardRequest>(
         &self,
         target: &RouteTarget,
         node: Option<NodeId>,
         request: &R,
         deadline: Instant,
-    ) -> Attempt<R::Response> {
-        let record = target.shard.and_then(|shard| target.table.record(shard));
+    ) -> AttemptResult<R::Response> {
+        let record = target.shard.and_then(|shard| target.table.shard_record(shard));
         match (record, node) {
-            (Some(record), Some(node)) => {
-                self.elsewhere(record.group, node, request, deadline).await
-            }
-            (None, _) | (_, None) => Err(AttemptError::Retry(None)),
+            (Some(record), Some(node)) => self.forward_to_node(record.group, node, request, deadline).await,
+            (None, _) | (_, None) => Err(ServeAttemptError::Retry(None)),
         }
     }
 
     /// Picks a node for a shard without a local replica: the hinted leader, or else each in turn.
-    fn node_to_ask(
-        &self,
-        target: &RouteTarget,
-        told: Option<NodeId>,
-        tries: usize,
-    ) -> Option<NodeId> {
-        let nodes = self.ctx.other_nodes(&target.table.meta().replicas(target.shard?));
+    fn pick_forward_node(&self, target: &RouteTarget, told: Option<NodeId>, tries: usize) -> Option<NodeId> {
+        let nodes = self.ctx.other_nodes(&target.table.cluster_map().replicas(target.shard?));
         let told = told.filter(|node| nodes.contains(node));
         told.or_else(|| nodes.get(tries % nodes.len().max(1)).copied())
     }
 
-    async fn elsewhere<R: ShardRequest>(
+    async fn forward_to_node<R: ShardRequest>(
         &self,
         group: GroupId,
         node: NodeId,
         request: &R,
         deadline: Instant,
-    ) -> Attempt<R::Response> {
+    ) -> AttemptResult<R::Response> {
         let started = Instant::now();
         let left = deadline.saturating_duration_since(started);
         let Some(peer) = self.ctx.transport().peer(node) else {
-            return Err(AttemptError::Retry(None));
+            return Err(ServeAttemptError::Retry(None));
         };
         let body = forward::encode_request(request, left);
-        let Ok(waiting) = peer.request(Kind::Forward, group, body) else {
-            return Err(AttemptError::Retry(None));
+        let Ok(waiting) = peer.request(PeerRequestKind::Forward, group, body) else {
+            return Err(ServeAttemptError::Retry(None));
         };
         let answer = match tokio::time::timeout_at(deadline + FORWARD_GRACE, waiting).await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(NoAnswer::Refused(_))) => return Err(AttemptError::Retry(None)),
-            Ok(Err(NoAnswer::Lost { .. })) => {
-                return Err(UnknownOutcome::ConnectionLost { node }.into());
+            Ok(Err(PeerResponseError::Refused(_))) => return Err(ServeAttemptError::Retry(None)),
+            Ok(Err(PeerResponseError::Lost { .. })) => {
+                return Err(UnknownOutcomeCause::ConnectionLost { node }.into());
             }
             Err(_elapsed) => {
                 let (shard, waited_ms) = (group.shard, elapsed_ms(started));
-                return Err(UnknownOutcome::Deadline { shard, waited_ms }.into());
+                return Err(UnknownOutcomeCause::Deadline { shard, waited_ms }.into());
             }
         };
-        match forward::decode_verdict(request, answer) {
+        match forward::decode_response(request, answer) {
             Ok(verdict) => {
                 let mut response = verdict?;
-                request.add_transit(&mut response, started.elapsed())?;
+                request.add_transit_time(&mut response, started.elapsed())?;
                 Ok(response)
             }
             Err(error) => {
                 tracing::error!(%node, %error, "a verdict cannot be read");
-                Err(UnknownOutcome::ConnectionLost { node }.into())
+                Err(UnknownOutcomeCause::ConnectionLost { node }.into())
             }
         }
     }
 
     /// Refuses a request that no retry can help: the node is stopping, or has no map.
-    pub(crate) fn refuse_at_once(&self, target: &RouteTarget) -> Result<(), Refusal> {
+    pub(crate) fn check_can_serve(&self, target: &RouteTarget) -> Result<(), RequestRefusal> {
         match target.shard {
             Some(_) if !self.ctx.tasks.is_stopping() => Ok(()),
             None if self.replicas.get(ShardId::META).is_some() => Ok(()),
-            Some(_) | None => Err(self.replicas.no_replica()),
+            Some(_) | None => Err(self.replicas.no_map_refusal()),
         }
     }
 
-    pub(super) fn halted(&self, shard: &Shard) -> Refusal {
-        let why = shard.halted().unwrap_or_else(|| "it was stopped".into());
-        Refusal::Halted { shard: shard.group().shard, node: self.ctx.me(), why }
+    pub(super) fn halted_refusal(&self, shard: &Shard) -> RequestRefusal {
+        let why = shard.halt_reason().unwrap_or_else(|| "it was stopped".into());
+        RequestRefusal::Halted { shard: shard.group().shard, node: self.ctx.node_id(), why }
     }
 
-    /// Says why a request was given up at its deadline.
-    fn gave_up(&self, target: &RouteTarget, started: Instant) -> Refusal {
+    fn deadline_refusal(&self, target: &RouteTarget, started: Instant) -> RequestRefusal {
         if self.ctx.tasks.is_stopping() {
-            return Refusal::Stopping { node: self.ctx.me() };
+            return RequestRefusal::Stopping { node: self.ctx.node_id() };
         }
-        if let Some(here) = target.here.as_ref().filter(|here| here.halted().is_some()) {
-            return self.halted(here);
+        if let Some(here) = target.local_replica.as_ref().filter(|here| here.halt_reason().is_some()) {
+            return self.halted_refusal(here);
         }
         let shard = target.shard.unwrap_or(ShardId::META);
-        let record = target.table.record(shard);
-        if record.is_none_or(|record| record.phase == Phase::Creating) {
-            return Refusal::Founding { shard };
+        let record = target.table.shard_record(shard);
+        if record.is_none_or(|record| record.phase == GroupPhase::Creating) {
+            return RequestRefusal::Bootstrapping { shard };
         }
-        Refusal::NoLeader { shard, waited_ms: elapsed_ms(started) }
+        RequestRefusal::NoLeader { shard, waited_ms: elapsed_ms(started) }
     }
 }

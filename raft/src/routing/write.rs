@@ -1,183 +1,168 @@
 //! Requests that go through a shard's log.
 
 use bytes::Bytes;
-use steadfast_codec::types::{Epoch, ShardId};
-use steadfast_codec::{DecodeError, Encode, Sink, Source};
-use steadfast_state::entry::call::ScriptTime;
-use steadfast_state::entry::reply::{CommandResult, Reply, WriteResult};
+use steadfast_codec::types::{MapEpoch, ShardId};
+use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode};
+use steadfast_state::entry::call::ScriptTimeLimit;
+use steadfast_state::entry::reply::{CommandReply, CommandResult, WriteResult};
 use steadfast_state::entry::request::WriteRequest;
-use steadfast_state::entry::{Command, codec};
+use steadfast_state::entry::{LogCommand, codec};
 use steadfast_state::failure::FailureKind;
 use tokio::time::Instant;
 
-use super::Router;
+use super::RequestRouter;
 use super::forward::{expect_tag, request_tag, response_tag};
-use super::request::{Attempt, AttemptError, Destination, ShardRequest};
+use super::request::{AttemptResult, ServeAttemptError, ShardDestination, ShardRequest};
 use crate::mutant::Mutant;
 use crate::node::api::{
-    Bound, Guarantee, Refusal, ResponseHeader, ShardResponse, Stages, UnknownOutcome,
+    FreshnessGuarantee, InflightLimit, RequestRefusal, ResponseHeader, ShardResponse, UnknownOutcomeCause, WriteTimings,
 };
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
-use crate::replica::write::propose::{Done, ProposalError};
-use crate::wal::{Full, Room};
+use crate::replica::write::propose::{AppliedProposal, ProposalError};
+use crate::wal::{WalFullError, WalReservation};
 
 /// A write that names no key, for a shard as a whole.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct KeylessRequest {
+pub(crate) struct KeylessWriteRequest {
     pub(crate) shard: ShardId,
     pub(crate) request: WriteRequest,
 }
 
 /// Changes what a shard owns, or its map. Nodes ask this of one another; no client can.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ChangeRequest {
+pub(crate) struct ShardChangeRequest {
     pub(crate) shard: ShardId,
     /// Not a write.
-    pub(crate) command: Command,
+    pub(crate) command: LogCommand,
 }
 
 impl ShardRequest for WriteRequest {
     type Response = ShardResponse<WriteResult>;
 
-    fn destination(&self) -> Destination {
-        Destination::OwnerOf(self.slot().expect("a client's write concerns a key"))
+    fn destination(&self) -> ShardDestination {
+        ShardDestination::OwnerOf(self.slot().expect("a client's write concerns a key"))
     }
 
-    fn only_reads(&self) -> bool {
-        Self::only_reads(self)
+    fn is_read_only(&self) -> bool {
+        Self::is_read_only(self)
     }
 
-    async fn serve(
-        &self,
-        router: &Router,
-        shard: &Shard,
-        deadline: Instant,
-    ) -> Attempt<Self::Response> {
+    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
         if self.has_scripts() {
             return Box::pin(router.write_scripts(shard, self, deadline)).await;
         }
         let response = router.write(shard, self.clone(), deadline).await?;
-        shard.count_logged_reads(self, &response.body);
+        shard.record_logged_reads(self, &response.body);
         Ok(response)
     }
 
-    fn put_request(&self, out: &mut impl Sink) {
-        (request_tag::WRITE, self).put(out);
+    fn encode_request(&self, out: &mut impl ByteSink) {
+        (request_tag::REQUEST_WRITE, self).put(out);
     }
 
-    fn put_response(&self, response: &Self::Response, out: &mut impl Sink) {
+    fn encode_response(&self, response: &Self::Response, out: &mut impl ByteSink) {
         let ShardResponse { header, body, .. } = response;
         (response_tag::WRITTEN, header).put(out);
-        codec::put_result(body, &self.mode, (header.applied, header.log_time), out);
+        codec::encode_write_result(body, &self.mode, (header.applied, header.log_time), out);
     }
 
-    fn get_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError> {
+    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError> {
         expect_tag(tag, response_tag::WRITTEN)?;
         let header: ResponseHeader = input.read()?;
-        let result = codec::get_result(input, header.log_time)?;
-        Ok(ShardResponse::new(header, Guarantee::Linearizable, result))
+        let result = codec::decode_write_result(input, header.log_time)?;
+        Ok(ShardResponse::new(header, FreshnessGuarantee::Linearizable, result))
     }
 }
 
-impl ShardRequest for KeylessRequest {
+impl ShardRequest for KeylessWriteRequest {
     type Response = ShardResponse<WriteResult>;
 
-    fn destination(&self) -> Destination {
-        Destination::Shard(self.shard)
+    fn destination(&self) -> ShardDestination {
+        ShardDestination::Shard(self.shard)
     }
 
-    fn only_reads(&self) -> bool {
+    fn is_read_only(&self) -> bool {
         false
     }
 
-    async fn serve(
-        &self,
-        router: &Router,
-        shard: &Shard,
-        deadline: Instant,
-    ) -> Attempt<Self::Response> {
+    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
         router.write(shard, self.request.clone(), deadline).await
     }
 
-    fn put_request(&self, out: &mut impl Sink) {
-        (request_tag::CHANGE, self.shard, &self.request).put(out);
+    fn encode_request(&self, out: &mut impl ByteSink) {
+        (request_tag::REQUEST_CHANGE, self.shard, &self.request).put(out);
     }
 
-    fn put_response(&self, response: &Self::Response, out: &mut impl Sink) {
-        self.request.put_response(response, out);
+    fn encode_response(&self, response: &Self::Response, out: &mut impl ByteSink) {
+        self.request.encode_response(response, out);
     }
 
-    fn get_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError> {
-        self.request.get_response(tag, input)
+    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError> {
+        self.request.decode_response(tag, input)
     }
 }
 
-impl ShardRequest for ChangeRequest {
+impl ShardRequest for ShardChangeRequest {
     /// The version of the map or of the shard's slots, and whether the map changed.
-    type Response = (Epoch, bool);
+    type Response = (MapEpoch, bool);
 
-    fn destination(&self) -> Destination {
-        Destination::Shard(self.shard)
+    fn destination(&self) -> ShardDestination {
+        ShardDestination::Shard(self.shard)
     }
 
-    fn only_reads(&self) -> bool {
+    fn is_read_only(&self) -> bool {
         false
     }
 
-    async fn serve(
-        &self,
-        router: &Router,
-        shard: &Shard,
-        deadline: Instant,
-    ) -> Attempt<Self::Response> {
+    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<Self::Response> {
         match router.propose(shard, self.command.clone(), deadline).await?.reply.result {
             CommandResult::Owned { epoch } => Ok((epoch, false)),
             CommandResult::Meta { version, changed } => Ok((version, changed)),
-            CommandResult::Write(_)
-            | CommandResult::WrongShard { .. }
-            | CommandResult::OverLimit(_) => unreachable!("only a write has these results"),
+            CommandResult::Write(_) | CommandResult::WrongShard { .. } | CommandResult::OverLimit(_) => {
+                unreachable!("only a write has these results")
+            }
         }
     }
 
-    fn put_request(&self, out: &mut impl Sink) {
-        (request_tag::CHANGE, self.shard, &self.command).put(out);
+    fn encode_request(&self, out: &mut impl ByteSink) {
+        (request_tag::REQUEST_CHANGE, self.shard, &self.command).put(out);
     }
 
-    fn put_response(&self, (version, changed): &Self::Response, out: &mut impl Sink) {
-        if let Command::Own { .. } = self.command {
-            (response_tag::OWNED, version).put(out);
+    fn encode_response(&self, (version, changed): &Self::Response, out: &mut impl ByteSink) {
+        if let LogCommand::OwnSlots { .. } = self.command {
+            (response_tag::RESPONSE_OWNED, version).put(out);
         } else {
-            (response_tag::MAP, version, changed).put(out);
+            (response_tag::RESPONSE_MAP, version, changed).put(out);
         }
     }
 
-    fn get_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError> {
-        if let Command::Own { .. } = self.command {
-            expect_tag(tag, response_tag::OWNED)?;
+    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<Self::Response, DecodeError> {
+        if let LogCommand::OwnSlots { .. } = self.command {
+            expect_tag(tag, response_tag::RESPONSE_OWNED)?;
             return Ok((input.read()?, false));
         }
-        expect_tag(tag, response_tag::MAP)?;
+        expect_tag(tag, response_tag::RESPONSE_MAP)?;
         input.read()
     }
 }
 
-impl Router {
+impl RequestRouter {
     /// Gives scripts a brief run, and the full time only once they are known to end.
     async fn write_scripts(
         &self,
         shard: &Shard,
         request: &WriteRequest,
         deadline: Instant,
-    ) -> Attempt<ShardResponse<WriteResult>> {
-        let brief = request.clone().with_script_time(ScriptTime::Brief);
+    ) -> AttemptResult<ShardResponse<WriteResult>> {
+        let brief = request.clone().with_script_time(ScriptTimeLimit::Brief);
         let response = self.write(shard, brief, deadline).await?;
         if !response.body.outputs().next().is_some_and(|it| it.failed_with(FailureKind::Slow)) {
-            shard.count_logged_reads(request, &response.body);
+            shard.record_logged_reads(request, &response.body);
             return Ok(response);
         }
-        let tried = shard.try_scripts(request, deadline).await;
-        let script_time = tried.ok_or_else(|| overloaded(Bound::Proposals))?;
+        let tried = shard.dry_run_scripts(request, deadline).await;
+        let script_time = tried.ok_or_else(|| overloaded_error(InflightLimit::Proposals))?;
         self.write(shard, request.clone().with_script_time(script_time), deadline).await
     }
 
@@ -186,65 +171,65 @@ impl Router {
         shard: &Shard,
         request: WriteRequest,
         deadline: Instant,
-    ) -> Attempt<ShardResponse<WriteResult>> {
+    ) -> AttemptResult<ShardResponse<WriteResult>> {
         let started = Instant::now();
-        let Done { reply: Reply { result, applied, log_time }, term, proposed } =
-            self.propose(shard, Command::Write(request), deadline).await?;
+        let AppliedProposal { reply: CommandReply { result, applied, log_time }, term, proposed_at } =
+            self.propose(shard, LogCommand::Write(request), deadline).await?;
         let body = match result {
             CommandResult::Write(result) => result,
-            CommandResult::WrongShard { .. } => return Err(AttemptError::Retry(None)),
-            CommandResult::OverLimit(violation) => return Err(Refusal::OverLimit(violation).into()),
+            CommandResult::WrongShard { .. } => return Err(ServeAttemptError::Retry(None)),
+            CommandResult::OverLimit(violation) => return Err(RequestRefusal::OverLimit(violation).into()),
             CommandResult::Owned { .. } | CommandResult::Meta { .. } => {
                 unreachable!("no write has these results")
             }
         };
-        let (node, map_epoch) = (self.ctx.me(), shard.content().state.epoch());
+        let (node, map_epoch) = (self.ctx.node_id(), shard.content().state.epoch());
         let (shard, leader) = (shard.group().shard, Some(node));
         let header = ResponseHeader { shard, node, leader, term, applied, log_time, map_epoch };
-        let stages = Some(Stages { queue: proposed - started, commit: proposed.elapsed() });
-        Ok(ShardResponse { header, guarantee: Guarantee::Linearizable, stages, body })
+        let stages = Some(WriteTimings { queue: proposed_at - started, commit: proposed_at.elapsed() });
+        Ok(ShardResponse { header, guarantee: FreshnessGuarantee::Linearizable, stages, body })
     }
 
-    async fn propose(&self, shard: &Shard, command: Command, deadline: Instant) -> Attempt<Done> {
+    async fn propose(&self, shard: &Shard, command: LogCommand, deadline: Instant) -> AttemptResult<AppliedProposal> {
         let (id, started) = (shard.group().shard, Instant::now());
-        let room = self.admit(shard, &command).await?;
+        let room = self.admit_write(shard, &command).await?;
         shard.write(command, room, deadline).await.map_err(|error| match error {
             // A majority is there: what held it up were the writes before it.
-            ProposalError::Withdrawn if self.replicas.is_confirmed(shard) => {
-                overloaded(Bound::Proposals)
+            ProposalError::ExpiredInQueue if self.replicas.is_confirmed_leader(shard) => {
+                overloaded_error(InflightLimit::Proposals)
             }
-            ProposalError::NotLeader | ProposalError::Withdrawn => AttemptError::Retry(None),
-            ProposalError::TooManyCommands => overloaded(Bound::Proposals),
-            ProposalError::TooManyBytes => overloaded(Bound::ProposalBytes),
-            ProposalError::Unconfirmed if Mutant::TimeoutAsFailure.is_on() => {
-                overloaded(Bound::Proposals)
+            ProposalError::NotLeader | ProposalError::ExpiredInQueue => ServeAttemptError::Retry(None),
+            ProposalError::TooManyCommands => overloaded_error(InflightLimit::Proposals),
+            ProposalError::TooManyBytes => overloaded_error(InflightLimit::ProposalBytes),
+            ProposalError::Unconfirmed if Mutant::TimeoutAsFailure.is_enabled() => {
+                overloaded_error(InflightLimit::Proposals)
             }
             ProposalError::Unconfirmed => {
-                UnknownOutcome::Deadline { shard: id, waited_ms: elapsed_ms(started) }.into()
+                UnknownOutcomeCause::Deadline { shard: id, waited_ms: elapsed_ms(started) }.into()
             }
-            ProposalError::LeaderChanged => UnknownOutcome::LeaderChanged { shard: id }.into(),
+            ProposalError::LeaderChanged => UnknownOutcomeCause::LeaderChanged { shard: id }.into(),
             ProposalError::Halted => {
-                let why = shard.halted().unwrap_or_else(|| "it was stopped".into());
-                UnknownOutcome::Halted { shard: id, why }.into()
+                let why = shard.halt_reason().unwrap_or_else(|| "it was stopped".into());
+                UnknownOutcomeCause::Halted { shard: id, why }.into()
             }
         })
     }
 
     /// Decides whether a command may be proposed at all.
-    async fn admit(&self, shard: &Shard, command: &Command) -> Result<Room, Refusal> {
-        let node = self.ctx.me();
+    async fn admit_write(&self, shard: &Shard, command: &LogCommand) -> Result<WalReservation, RequestRefusal> {
+        let node = self.ctx.node_id();
         self.replicas.admit_growth(shard, command).await?;
         let bytes = codec::command_bytes(command) as u64;
-        self.ctx.directory.wal().admit(bytes).map_err(|full| match full {
-            Full::Log => Refusal::LogFull { node },
-            Full::Disk => {
+        self.ctx.directory.wal().reserve_for_proposal(bytes).map_err(|full| match full {
+            WalFullError::Log => RequestRefusal::LogFull { node },
+            WalFullError::Disk => {
                 self.leaders.notify_disk_full();
-                Refusal::DiskFull { node }
+                RequestRefusal::DiskFull { node }
             }
         })
     }
 }
 
-fn overloaded(bound: Bound) -> AttemptError {
-    Refusal::Overloaded { bound }.into()
+fn overloaded_error(bound: InflightLimit) -> ServeAttemptError {
+    RequestRefusal::Overloaded { bound }.into()
 }

@@ -1,69 +1,67 @@
-//! Authorization. A [`Node`] that acts for a [`Caller`] refuses what that user may not do, in any
+//! Authorization. A [`Node`] that acts for a [`AuthenticatedCaller`] refuses what that user may not do, in any
 //! protocol. Checks use the local map, so they need no quorum and apply to open connections too.
 
 use std::fmt;
 use std::sync::Arc;
 
-use steadfast_state::entry::access::{Rights, SecretHash};
-use steadfast_state::permissions::Denied;
+use steadfast_state::entry::access::{SecretHash, UserRights};
+use steadfast_state::permissions::AccessDenied;
 
 use super::Node;
-use crate::node::api::{Refusal, RequestError};
+use crate::node::api::{RequestError, RequestRefusal};
 
-/// A user that has logged in.
-pub struct Caller {
-    /// Its name.
+pub struct AuthenticatedCaller {
     pub user: String,
-    /// The password or token that it showed. The login ends when the user no longer has it.
+    /// The password or token presented. The login ends when the user no longer has it.
     pub secret: SecretHash,
     /// Called for each refusal.
-    pub on_denied: Box<dyn Fn(&Denied) + Send + Sync>,
+    pub on_denied: Box<dyn Fn(&AccessDenied) + Send + Sync>,
 }
 
-impl fmt::Debug for Caller {
+impl fmt::Debug for AuthenticatedCaller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Caller({})", self.user)
     }
 }
 
-impl From<Denied> for Refusal {
-    fn from(denied: Denied) -> Self {
+impl From<AccessDenied> for RequestRefusal {
+    fn from(denied: AccessDenied) -> Self {
         Self::Forbidden { why: denied.to_string() }
     }
 }
 
-impl From<Denied> for RequestError {
-    fn from(denied: Denied) -> Self {
+impl From<AccessDenied> for RequestError {
+    fn from(denied: AccessDenied) -> Self {
         Self::NotApplied(denied.into())
     }
 }
 
 impl Node {
     /// Returns a handle limited to this user's rights.
-    pub fn acting_for(&self, caller: Caller) -> Self {
+    pub fn acting_for(&self, caller: AuthenticatedCaller) -> Self {
         Self { caller: Some(Arc::new(caller)), ..self.clone() }
     }
 
     /// Returns what its caller may do now. `None`: everything.
-    pub fn rights(&self) -> Result<Option<Rights>, Denied> {
+    pub fn caller_rights(&self) -> Result<Option<UserRights>, AccessDenied> {
         let Some(caller) = &self.caller else { return Ok(None) };
-        let table = self.inner.ctx.table();
-        let users = table.meta().users();
+        let table = self.inner.ctx.routing_table();
+        let users = table.cluster_map().users();
         let user = users.users.get(&caller.user);
-        let user = user.filter(|it| it.accepts(&caller.secret, self.wall_ms()));
-        Ok(Some(users.rights(user.ok_or(Denied::Login)?)).filter(|rights| !rights.is_admin()))
+        let user = user.filter(|it| it.accepts_secret(&caller.secret, self.wall_ms()));
+        Ok(Some(users.rights_of(user.ok_or(AccessDenied::Login)?)).filter(|rights| !rights.is_admin()))
     }
 
     /// Applies a check to its caller's rights, unless they allow everything, and reports a refusal.
-    pub fn permit<T>(
+    pub fn authorize<T>(
         &self,
-        check: impl FnOnce(&Rights) -> Result<T, Denied>,
-    ) -> Result<Option<T>, Denied> {
-        let checked = self.rights().and_then(|rights| rights.as_ref().map(check).transpose());
-        checked.inspect_err(|denied| self.report(denied))
+        check: impl FnOnce(&UserRights) -> Result<T, AccessDenied>,
+    ) -> Result<Option<T>, AccessDenied> {
+        let checked = self.caller_rights().and_then(|rights| rights.as_ref().map(check).transpose());
+        checked.inspect_err(|denied| self.report_denied(denied))
     }
 
-    pub(crate) fn report(&self, denied: &Denied) {
+    pub(crate) fn report_denied(&self, denied: &AccessDenied) {
         if let Some(caller) = &self.caller {
             (caller.on_denied)(denied);
         }

@@ -1,137 +1,134 @@
 //! What operators ask of a [`Node`]: bootstrap, membership changes, leader transfers and snapshots.
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{Epoch, LogPosition, NodeId, OperationId, ShardId};
-use steadfast_state::entry::membership::Decision;
+use steadfast_codec::types::{LogPosition, MapEpoch, NodeId, OperationId, ShardId};
+use steadfast_state::entry::membership::MapDecision;
 use steadfast_state::entry::meta::MetaCommand;
 use tokio::time::{Instant, timeout_at};
 
 use super::Node;
-use crate::cluster::membership::changes::{ChangeError, ChangeRequest, not_begun};
-use crate::cluster::membership::progress::Progress;
+use crate::cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest, map_request_error};
+use crate::cluster::membership::progress::MembershipOperationProgress;
 use crate::cluster::placement::plan;
-use crate::cluster::placement::plan::{Plan, PlannedChange};
-use crate::node::api::{InitAnswer, InitError, InitRequest, ShardHash};
-use crate::node::leaders::transfer::TransferError;
-use crate::node::replicas::snapshot::SnapshotFailure;
+use crate::cluster::placement::plan::{PlacementPlan, PlannedReplicaMove};
+use crate::node::api::{BootstrapError, BootstrapRequest, BootstrapResponse, ReplicaStateHash};
+use crate::node::leaders::transfer::LeaderTransferError;
+use crate::node::replicas::snapshot::SnapshotRequestError;
 
-/// How often a request is planned anew because the map has changed meanwhile.
-const TRIES_MAX: usize = 8;
+/// Maximum replans of a request after concurrent map changes.
+const REPLAN_ATTEMPTS_MAX: usize = 8;
 
 impl Node {
     /// Creates a cluster of the listed nodes, which include this one, or resumes an earlier call.
-    pub async fn init(
+    pub async fn init_cluster(
         &self,
-        request: InitRequest,
+        request: BootstrapRequest,
         deadline: Instant,
-    ) -> Result<InitAnswer, InitError> {
-        self.inner.bootstrap.init(request, deadline).await
+    ) -> Result<BootstrapResponse, BootstrapError> {
+        self.inner.bootstrap.init_cluster(request, deadline).await
     }
 
-    /// Plans a request without beginning it. `planned`: as in [`Node::begin`].
-    pub async fn plan(
+    /// Plans a request without beginning it. `planned`: as in [`Node::begin_membership_change`].
+    pub async fn plan_membership_change(
         &self,
-        asked: &ChangeRequest,
-        planned: Option<Epoch>,
+        asked: &MembershipChangeRequest,
+        planned: Option<MapEpoch>,
         deadline: Instant,
-    ) -> Result<Plan, ChangeError> {
-        let (_, plan) = self.inner.membership.plan(asked, planned, deadline).await?;
+    ) -> Result<PlacementPlan, MembershipChangeError> {
+        let (_, plan) = self.inner.membership.plan_change(asked, planned, deadline).await?;
         Ok(plan)
     }
 
     /// Begins a request if its plan is safe. `by`: who asks, and why. `planned`: the version of the
     /// map whose plan the operator saw; on any other version nothing begins.
-    pub async fn begin(
+    pub async fn begin_membership_change(
         &self,
-        asked: &ChangeRequest,
+        asked: &MembershipChangeRequest,
         by: &str,
-        planned: Option<Epoch>,
+        planned: Option<MapEpoch>,
         deadline: Instant,
-    ) -> Result<Progress, ChangeError> {
-        for _ in 0..TRIES_MAX {
-            let (request, plan) = self.inner.membership.plan(asked, planned, deadline).await?;
+    ) -> Result<MembershipOperationProgress, MembershipChangeError> {
+        for _ in 0..REPLAN_ATTEMPTS_MAX {
+            let (request, plan) = self.inner.membership.plan_change(asked, planned, deadline).await?;
             if !plan.blocked.is_empty() {
-                return Err(ChangeError::Unsafe(plan));
+                return Err(MembershipChangeError::Unsafe(plan));
             }
             let history_max = limits::OPERATIONS_KEPT_MAX;
-            let decision = Decision::Begin { request, by: by.to_owned(), history_max };
-            let command = MetaCommand::Decide { at: plan.at, decision: Box::new(decision) };
+            let decision = MapDecision::Begin { request, requested_by: by.to_owned(), history_max };
+            let command = MetaCommand::Decide { at: plan.map_version, decision: Box::new(decision) };
             let begun = self.inner.router.change_map(command, deadline).await;
-            let (version, changed) = begun.map_err(|error| not_begun(&error))?;
+            let (version, changed) = begun.map_err(|error| map_request_error(&error))?;
             if changed {
-                return self.progress(OperationId(version.0)).ok_or_else(|| {
-                    ChangeError::Unknown(format!("operation {version} has probably started"))
+                return self.operation_progress(OperationId(version.0)).ok_or_else(|| {
+                    MembershipChangeError::Unknown(format!("operation {version} has probably started"))
                 });
             }
         }
-        Err(ChangeError::Unavailable(
+        Err(MembershipChangeError::Unavailable(
             "the cluster map keeps changing; nothing was started; try again in a moment".into(),
         ))
     }
 
     /// Returns the recent operations, oldest first, as far as this node knows.
-    pub fn operations(&self) -> Vec<Progress> {
+    pub fn membership_operations(&self) -> Vec<MembershipOperationProgress> {
         let inner = &self.inner;
-        let table = inner.ctx.table();
-        let records = table.meta().operations();
+        let table = inner.ctx.routing_table();
+        let records = table.cluster_map().operations();
         // It is the same for all of them, and takes a while to find out.
-        let ahead = inner.membership.remaining_work(table.meta(), records.values());
+        let ahead = inner.membership.remaining_work(table.cluster_map(), records.values());
         records
             .iter()
-            .map(|(id, record)| inner.membership.progress(table.meta(), *id, record, &ahead))
+            .map(|(id, record)| inner.membership.build_progress(table.cluster_map(), *id, record, &ahead))
             .collect()
     }
 
     /// Returns how far an operation has come, as far as this node knows.
-    pub fn progress(&self, operation: OperationId) -> Option<Progress> {
-        self.inner.membership.progress_of(self.inner.ctx.table().meta(), operation)
+    pub fn operation_progress(&self, operation: OperationId) -> Option<MembershipOperationProgress> {
+        self.inner.membership.operation_progress(self.inner.ctx.routing_table().cluster_map(), operation)
     }
 
     /// Returns the changes of shards' members that are still to begin, as far as this node knows.
-    pub fn changes_to_come(&self) -> Vec<PlannedChange> {
-        plan::remaining(self.inner.ctx.table().meta(), &self.inner.monitor.cluster_state()).0
+    pub fn pending_placement_changes(&self) -> Vec<PlannedReplicaMove> {
+        plan::remaining_changes(
+            self.inner.ctx.routing_table().cluster_map(),
+            &self.inner.monitor.placement_observations(),
+        )
+        .0
     }
 
     /// Makes `to` the leader of `shard`. Balancing leaves it there for
-    /// [`limits::OPERATOR_CHOICE_STANDS`], or until that leader's term ends.
+    /// [`limits::MANUAL_LEADER_HOLD`], or until that leader's term ends.
     pub async fn transfer_leader(
         &self,
         shard: ShardId,
         to: NodeId,
         deadline: Instant,
-    ) -> Result<(), TransferError> {
+    ) -> Result<(), LeaderTransferError> {
         self.inner.leaders.transfer_leader(shard, to, deadline).await
     }
 
     /// Snapshots the local replica and compacts its log. Returns the last entry covered.
-    pub async fn snapshot(
-        &self,
-        shard: ShardId,
-        deadline: Instant,
-    ) -> Result<LogPosition, SnapshotFailure> {
-        let replica = self.inner.replicas.get(shard).ok_or(SnapshotFailure::NoReplica { shard })?;
+    pub async fn take_snapshot(&self, shard: ShardId, deadline: Instant) -> Result<LogPosition, SnapshotRequestError> {
+        let replica = self.inner.replicas.get(shard).ok_or(SnapshotRequestError::NoReplica { shard })?;
         if replica.content().position.is_none() {
-            return Err(SnapshotFailure::Nothing { shard });
+            return Err(SnapshotRequestError::NothingApplied { shard });
         }
-        let mut asked = replica.ask_snapshot().ok_or(SnapshotFailure::Overloaded { shard })?;
+        let mut asked = replica.request_snapshot().ok_or(SnapshotRequestError::Overloaded { shard })?;
         match timeout_at(deadline, &mut asked.saved).await {
             Ok(Ok(Ok(position))) => Ok(position),
-            Ok(Ok(Err(why))) => Err(SnapshotFailure::Failed { shard, why: why.to_string() }),
-            Ok(Err(_stopped)) => {
-                Err(SnapshotFailure::Failed { shard, why: "the replica stopped".into() })
-            }
-            Err(_elapsed) if asked.has_begun() => Err(SnapshotFailure::Unfinished { shard }),
-            Err(_elapsed) => Err(SnapshotFailure::Waiting { shard }),
+            Ok(Ok(Err(why))) => Err(SnapshotRequestError::Failed { shard, why: why.to_string() }),
+            Ok(Err(_stopped)) => Err(SnapshotRequestError::Failed { shard, why: "the replica stopped".into() }),
+            Err(_elapsed) if asked.has_begun() => Err(SnapshotRequestError::StillRunning { shard }),
+            Err(_elapsed) => Err(SnapshotRequestError::StillQueued { shard }),
         }
     }
 
-    /// Returns the hash of the state of the replica here, if there is one.
-    pub async fn hash(&self, shard: ShardId) -> Option<ShardHash> {
+    pub async fn state_hash(&self, shard: ShardId) -> Option<ReplicaStateHash> {
         let content = self.inner.replicas.get(shard)?.content().clone();
-        let thread = self.inner.ctx.seams.snapshots.thread();
+        let thread = self.inner.ctx.io.snapshots.blocking_thread();
         let hashed = thread.run(move || {
             let applied = content.position;
-            Ok::<_, std::io::Error>(ShardHash { shard, applied, hash: content.state.hash() })
+            Ok::<_, std::io::Error>(ReplicaStateHash { shard, applied, hash: content.state.content_hash() })
         });
         hashed.await.ok()
     }

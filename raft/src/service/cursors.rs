@@ -1,4 +1,4 @@
-//! The cursors of `SCAN`: numbers that stand for the position of a [`Walk`], valid on any node.
+//! The cursors of `SCAN`: numbers that stand for the position of a [`KeyIterator`], valid on any node.
 //!
 //! Clients parse a cursor as a number, some as a double, so it cannot hold a key. It holds the
 //! shard and a hash of the key at which the walk resumes. A node finds that key
@@ -22,30 +22,28 @@ use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use steadfast_codec::types::{GroupId, ShardId};
-use steadfast_codec::{Bytes16, Decode, Encode, Format, Optional, Sink, limits};
+use steadfast_codec::{ByteSink, Bytes16Format, Decode, Encode, FieldFormat, OptionFormat, limits};
 use tokio::time::timeout;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::walk::Walk;
-use crate::node::api::{Listed, RequestError};
+use super::walk::KeyIterator;
+use crate::node::api::{ListedKey, RequestError};
 use crate::service::Node;
-use crate::transport::frame::{Kind, Refused};
+use crate::transport::frame::{PeerRequestKind, PeerRequestRefusal};
 
 const VERSION: u8 = 1;
 /// Cursors are at least this: release 0.2 counts its own from 1, and each refuses the other's.
 const CURSOR_MIN: u64 = 1 << 40;
 /// Cursors are below this, so that a double holds them exactly.
 const CURSOR_END: u64 = 1 << 53;
-/// Most bytes of a node's cache of cursors.
 const CACHE_BYTES_MAX: usize = 8 << 20;
 /// The accounted size of a cached cursor, besides its key.
 const ENTRY_OVERHEAD_BYTES: usize = 160;
 /// How long a peer may take to look a cursor up.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why a scan does not go on.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ScanError {
+pub enum ScanCursorError {
     /// The cursor stands for no position that can be found.
     #[error(
         "it is not from this cluster, or has expired and its key is gone, or the node leads other \
@@ -54,17 +52,16 @@ pub enum ScanError {
     BadCursor,
     /// A shard was not read. The cursor stays valid.
     #[error(transparent)]
-    Unread(#[from] RequestError),
+    ReadFailed(#[from] RequestError),
 }
 
-/// The keys of the cursors that a node has issued.
 #[derive(Debug, Default)]
-pub(crate) struct Cursors(Mutex<Cache>);
+pub(crate) struct ScanCursors(Mutex<ScanCursorCache>);
 
 #[derive(Debug, Default)]
-struct Cache {
-    entries: BTreeMap<u64, Entry>,
-    /// The cursors in the order of eviction: see [`Entry::rank`].
+struct ScanCursorCache {
+    entries: BTreeMap<u64, CachedScanCursor>,
+    /// The cursors in the order of eviction: see [`CachedScanCursor::eviction_rank`].
     eviction_order: BTreeMap<(bool, u64), u64>,
     /// Counts the changes of entries.
     clock: u64,
@@ -72,7 +69,7 @@ struct Cache {
 }
 
 #[derive(Debug)]
-struct Entry {
+struct CachedScanCursor {
     key: Bytes,
     /// How many scans were given the cursor and have not sent it back yet.
     holders: u32,
@@ -80,7 +77,7 @@ struct Entry {
 }
 
 /// Computes the cursors of one walk.
-struct Numbering {
+struct ScanCursorCodec {
     all_shards: Vec<ShardId>,
     /// Differs for other clusters, and for walks over other shards, which would miss keys.
     seed: u64,
@@ -93,62 +90,62 @@ impl Node {
         cursor: u64,
         prefix: &[u8],
         count: usize,
-    ) -> Result<(Vec<Listed>, u64), ScanError> {
-        let mut walk = self.walk(prefix).await?;
+    ) -> Result<(Vec<ListedKey>, u64), ScanCursorError> {
+        let mut walk = self.iterate_keys(prefix).await?;
         let mut covered = BytesMut::new();
-        self.cluster().unwrap_or_default().put(&mut covered);
-        covered.list16(walk.shards.iter());
+        self.cluster_id().unwrap_or_default().put(&mut covered);
+        covered.put_list16(walk.shards.iter());
         let all_shards = self.inner.replicas.data_shards().map_err(RequestError::NotApplied)?;
-        let numbering = Numbering { all_shards, seed: xxh3_64(&covered) };
+        let numbering = ScanCursorCodec { all_shards, seed: xxh3_64(&covered) };
         if cursor != 0 {
-            Box::pin(self.resume(&mut walk, &numbering, cursor)).await?;
+            Box::pin(self.seek_to_cursor(&mut walk, &numbering, cursor)).await?;
         }
-        let keys = walk.next(count).await?;
+        let keys = walk.next_keys(count).await?;
         let Some((shard, key)) = walk.position() else { return Ok((keys, 0)) };
-        let next = numbering.cursor(shard, key);
-        self.inner.cursors.cache().issue(next, key);
+        let next = numbering.cursor_for(shard, key);
+        self.inner.cursors.lock_cache().issue(next, key);
         Ok((keys, next))
     }
 
     /// Moves a walk to the position that a cursor stands for.
-    async fn resume(
+    async fn seek_to_cursor(
         &self,
-        walk: &mut Walk,
-        numbering: &Numbering,
+        walk: &mut KeyIterator,
+        numbering: &ScanCursorCodec,
         cursor: u64,
-    ) -> Result<(), ScanError> {
-        let shard = numbering.shard(cursor).ok_or(ScanError::BadCursor)?;
-        let index = walk.shards.iter().position(|it| *it == shard).ok_or(ScanError::BadCursor)?;
-        let is_meant = |key: &Bytes| numbering.cursor(shard, key) == cursor;
-        let mut key = self.inner.cursors.cache().redeem(cursor);
+    ) -> Result<(), ScanCursorError> {
+        let shard = numbering.shard_of_cursor(cursor).ok_or(ScanCursorError::BadCursor)?;
+        let index = walk.shards.iter().position(|it| *it == shard).ok_or(ScanCursorError::BadCursor)?;
+        let is_meant = |key: &Bytes| numbering.cursor_for(shard, key) == cursor;
+        let mut key = self.inner.cursors.lock_cache().redeem(cursor);
         if key.is_none() {
-            key = self.ask_peers(cursor).await;
+            key = self.fetch_cursor_from_peers(cursor).await;
         }
         let mut search = walk.clone();
         search.shards = vec![shard];
         while key.is_none() && search.position().is_some() {
-            let page = search.next(limits::PAGE_KEYS_MAX).await?;
+            let page = search.next_keys(limits::PAGE_KEYS_MAX).await?;
             key = page.into_iter().map(|listed| listed.key).find(is_meant);
             // A page from a replica here is read without a pause.
             tokio::task::yield_now().await;
         }
-        walk.seek(index, key.filter(is_meant).ok_or(ScanError::BadCursor)?);
+        walk.seek(index, key.filter(is_meant).ok_or(ScanCursorError::BadCursor)?);
         Ok(())
     }
 
     /// Returns a cursor's key from the first peer that has it.
-    async fn ask_peers(&self, cursor: u64) -> Option<Bytes> {
+    async fn fetch_cursor_from_peers(&self, cursor: u64) -> Option<Bytes> {
         let request = (VERSION, cursor).to_bytes();
         let peers = self.inner.ctx.transport().peers();
-        let mut answers: FuturesUnordered<_> = peers
+        let mut responses: FuturesUnordered<_> = peers
             .iter()
-            .filter(|peer| super::kv::knows_paging(peer))
-            .filter_map(|peer| peer.request(Kind::Cursor, GroupId::default(), request.clone()).ok())
+            .filter(|peer| super::kv::supports_cursor_frames(peer))
+            .filter_map(|peer| peer.request(PeerRequestKind::Cursor, GroupId::default(), request.clone()).ok())
             .map(|waiting| timeout(PEER_TIMEOUT, waiting))
             .collect();
-        while let Some(answer) = answers.next().await {
-            if let Ok(Ok(mut answer)) = answer
-                && let Ok(Some(key)) = Optional(Bytes16).get(&mut answer)
+        while let Some(response) = responses.next().await {
+            if let Ok(Ok(mut response)) = response
+                && let Ok(Some(key)) = OptionFormat(Bytes16Format).get(&mut response)
             {
                 return Some(key);
             }
@@ -157,36 +154,35 @@ impl Node {
     }
 }
 
-impl Numbering {
-    fn cursor(&self, shard: ShardId, key: &[u8]) -> u64 {
+impl ScanCursorCodec {
+    fn cursor_for(&self, shard: ShardId, key: &[u8]) -> u64 {
         let shards = self.all_shards.len() as u64;
         let index = self.all_shards.partition_point(|it| *it < shard) as u64;
         let hash = xxh3_64_with_seed(key, self.seed) % ((CURSOR_END - CURSOR_MIN) / shards);
         CURSOR_MIN + hash * shards + index
     }
 
-    fn shard(&self, cursor: u64) -> Option<ShardId> {
+    fn shard_of_cursor(&self, cursor: u64) -> Option<ShardId> {
         let number = cursor.checked_sub(CURSOR_MIN).filter(|_| cursor < CURSOR_END)?;
         let index = number.checked_rem(self.all_shards.len() as u64)?;
         self.all_shards.get(usize::try_from(index).ok()?).copied()
     }
 }
 
-impl Cursors {
-    /// Answers a peer that was sent a cursor.
-    pub(crate) fn handle_cursor(&self, body: Bytes) -> Result<Bytes, Refused> {
+impl ScanCursors {
+    pub(crate) fn handle_cursor_lookup(&self, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
         let cursor = u64::from_versioned(body, VERSION, "a request for a cursor")?;
-        let mut answer = BytesMut::new();
-        Optional(Bytes16).put(&self.cache().redeem(cursor), &mut answer);
-        Ok(answer.freeze())
+        let mut response = BytesMut::new();
+        OptionFormat(Bytes16Format).put(&self.lock_cache().redeem(cursor), &mut response);
+        Ok(response.freeze())
     }
 
-    fn cache(&self) -> MutexGuard<'_, Cache> {
+    fn lock_cache(&self) -> MutexGuard<'_, ScanCursorCache> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Cache {
+impl ScanCursorCache {
     /// Records that a scan was given a cursor.
     fn issue(&mut self, cursor: u64, key: &[u8]) {
         let known = self.remove(cursor);
@@ -204,34 +200,34 @@ impl Cache {
 
     /// Returns the key of a cursor that a scan has sent back. It is kept, for the scan may retry.
     fn redeem(&mut self, cursor: u64) -> Option<Bytes> {
-        let Entry { key, holders, .. } = self.remove(cursor)?;
+        let CachedScanCursor { key, holders, .. } = self.remove(cursor)?;
         self.insert(cursor, key.clone(), holders.saturating_sub(1));
         Some(key)
     }
 
     fn insert(&mut self, cursor: u64, key: Bytes, holders: u32) {
         self.clock += 1;
-        let entry = Entry { key, holders, changed_at: self.clock };
-        self.bytes += entry.bytes();
-        self.eviction_order.insert(entry.rank(), cursor);
+        let entry = CachedScanCursor { key, holders, changed_at: self.clock };
+        self.bytes += entry.accounted_bytes();
+        self.eviction_order.insert(entry.eviction_rank(), cursor);
         self.entries.insert(cursor, entry);
     }
 
-    fn remove(&mut self, cursor: u64) -> Option<Entry> {
+    fn remove(&mut self, cursor: u64) -> Option<CachedScanCursor> {
         let entry = self.entries.remove(&cursor)?;
-        self.bytes -= entry.bytes();
-        self.eviction_order.remove(&entry.rank());
+        self.bytes -= entry.accounted_bytes();
+        self.eviction_order.remove(&entry.eviction_rank());
         Some(entry)
     }
 }
 
-impl Entry {
-    /// Cursors that no scan holds are evicted first, so a scan displaces only its own past.
-    fn rank(&self) -> (bool, u64) {
+impl CachedScanCursor {
+    /// Cursors that no scan holds are evicted first, so a scan displaces only its old ones.
+    fn eviction_rank(&self) -> (bool, u64) {
         (0 < self.holders, self.changed_at)
     }
 
-    fn bytes(&self) -> usize {
+    fn accounted_bytes(&self) -> usize {
         ENTRY_OVERHEAD_BYTES + self.key.len()
     }
 }
@@ -243,26 +239,26 @@ mod tests {
     #[test]
     fn cursor_fits_a_double_and_names_its_shard() {
         for shards in [1, 6, limits::SHARDS_MAX] {
-            let numbering = Numbering { all_shards: (1..=shards).map(ShardId).collect(), seed: 7 };
+            let numbering = ScanCursorCodec { all_shards: (1..=shards).map(ShardId).collect(), seed: 7 };
             for number in 0..1_000_u32 {
                 let shard = ShardId(1 + number % shards);
-                let cursor = numbering.cursor(shard, &number.to_be_bytes());
+                let cursor = numbering.cursor_for(shard, &number.to_be_bytes());
                 assert!((CURSOR_MIN..1 << 53).contains(&cursor));
-                assert_eq!(numbering.shard(cursor), Some(shard));
+                assert_eq!(numbering.shard_of_cursor(cursor), Some(shard));
             }
-            assert_eq!([1, 10_000, u64::MAX].map(|it| numbering.shard(it)), [None; 3]);
+            assert_eq!([1, 10_000, u64::MAX].map(|it| numbering.shard_of_cursor(it)), [None; 3]);
         }
     }
 
     #[test]
     fn cursor_of_a_key_is_the_same_in_every_build() {
-        let numbering = Numbering { all_shards: (1..=6).map(ShardId).collect(), seed: 7 };
-        assert_eq!(numbering.cursor(ShardId(2), b"cart/42"), 5_143_769_319_331_181);
+        let numbering = ScanCursorCodec { all_shards: (1..=6).map(ShardId).collect(), seed: 7 };
+        assert_eq!(numbering.cursor_for(ShardId(2), b"cart/42"), 5_143_769_319_331_181);
     }
 
     #[test]
-    fn cursor_stays_cached_however_far_others_scan() {
-        let (mut cache, long) = (Cache::default(), [b'k'; limits::KEY_BYTES_MAX]);
+    fn held_cursor_is_not_evicted_by_other_scans() {
+        let (mut cache, long) = (ScanCursorCache::default(), [b'k'; limits::KEY_BYTES_MAX]);
         // Two scans are at the same key, and one goes on.
         cache.issue(0, b"paused");
         cache.issue(0, b"paused");

@@ -8,120 +8,124 @@ use futures_util::future::BoxFuture;
 use steadfast_codec::types::GroupId;
 use tokio::time::Instant;
 
-use super::Inner;
+use super::NodeInner;
 use crate::cluster::membership::upgrade::check_release;
 use crate::replica::{Shard, network};
-use crate::transport::exchange::{Eligibility, Exchange};
-use crate::transport::frame::{Kind, Reason, Refused};
-use crate::transport::{Callbacks, Incoming};
+use crate::transport::exchange::{LeaderEligibility, StatusExchange};
+use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
+use crate::transport::{IncomingPeerRequest, TransportCallbacks};
 
 /// Returns the transport's callbacks. They hold the node weakly, because it owns the transport.
-pub(crate) fn callbacks(inner: &Arc<Inner>) -> Callbacks {
+pub(crate) fn transport_callbacks(inner: &Arc<NodeInner>) -> TransportCallbacks {
     let directory = || Arc::clone(&inner.ctx.directory);
     let (present, accept, exchange) = (directory(), directory(), directory());
-    let [tell, take, lost, handle, map, old, newest] =
-        std::array::from_fn(|_| Arc::downgrade(inner));
-    Callbacks {
-        present: Arc::new(move || present.present()),
+    let [tell, take, lost, handle, map, old, newest] = std::array::from_fn(|_| Arc::downgrade(inner));
+    TransportCallbacks {
+        handshake_info: Arc::new(move || present.handshake_info()),
         has_left: Arc::new(move |node| {
-            map.upgrade().is_some_and(|inner| inner.ctx.table().meta().has_left(node))
+            map.upgrade().is_some_and(|inner| inner.ctx.routing_table().cluster_map().has_left(node))
         }),
-        is_news: Arc::new(move |node| {
+        is_newer_than_map: Arc::new(move |node| {
             old.upgrade().is_some_and(|inner| inner.membership.is_newer_than_map(node))
         }),
         accept: Arc::new(move |presented| {
             if let Some(inner) = newest.upgrade() {
-                check_release(inner.ctx.table().meta(), &presented.build)?;
+                check_release(inner.ctx.routing_table().cluster_map(), &presented.build)?;
             }
-            accept.accept(presented)
+            accept.accept_handshake(presented)
         }),
         make_exchange: Arc::new(move || match tell.upgrade() {
-            Some(inner) => inner.monitor.make_exchange(),
-            None => Exchange { standing: Eligibility::Draining, ..exchange.exchange() },
+            Some(inner) => inner.monitor.build_status_exchange(),
+            None => StatusExchange { eligibility: LeaderEligibility::Draining, ..exchange.build_status_exchange() },
         }),
-        take_exchange: Arc::new(move |node, exchange| match take.upgrade() {
-            Some(inner) => inner.monitor.take_exchange(node, exchange),
+        on_exchange: Arc::new(move |node, exchange| match take.upgrade() {
+            Some(inner) => inner.monitor.receive_status_exchange(node, exchange),
             None => Ok(()),
         }),
-        lost: Arc::new(move |node| {
+        on_peer_lost: Arc::new(move |node| {
             if let Some(inner) = lost.upgrade() {
-                inner.leaders.peer_lost(node);
+                inner.leaders.on_peer_lost(node);
             }
         }),
         handle: Arc::new(move |incoming| {
             let Some(inner) = handle.upgrade() else {
-                return Box::pin(ready(Err(Refused::new(Reason::NotNow, "this node is stopping"))));
+                return Box::pin(ready(Err(PeerRequestRefusal::new(
+                    PeerRefusalReason::NotNow,
+                    "this node is stopping",
+                ))));
             };
-            inner.handle(incoming)
+            inner.handle_peer_frame(incoming)
         }),
     }
 }
 
-impl Inner {
+impl NodeInner {
     /// Boxes a future per kind: a common one would be as large as the largest, for every frame.
-    fn handle(self: Arc<Self>, incoming: Incoming) -> BoxFuture<'static, Result<Bytes, Refused>> {
-        let Incoming { from, kind, group, body } = incoming;
+    fn handle_peer_frame(
+        self: Arc<Self>,
+        incoming: IncomingPeerRequest,
+    ) -> BoxFuture<'static, Result<Bytes, PeerRequestRefusal>> {
+        let IncomingPeerRequest { from, kind, group, body } = incoming;
         match kind {
-            Kind::Append => Box::pin(async move { self.append(group, body).await }),
-            Kind::Vote | Kind::PreVote | Kind::TransferLeader => Box::pin(async move {
-                let shard = self.replica(group)?;
-                shard.check_guard()?;
-                network::answer(shard.raft(), kind, body).await
-            }),
-            Kind::SnapshotBegin | Kind::SnapshotChunk | Kind::SnapshotFinish => {
-                Box::pin(async move { self.replica(group)?.receive(kind, body).await })
+            PeerRequestKind::Append => Box::pin(async move { self.handle_append(group, body).await }),
+            PeerRequestKind::Vote | PeerRequestKind::PreVote | PeerRequestKind::TransferLeader => {
+                Box::pin(async move {
+                    let shard = self.replica_or_refuse(group)?;
+                    shard.check_restart_guard()?;
+                    network::handle_election_rpc(shard.raft(), kind, body).await
+                })
             }
-            Kind::SnapshotManifest | Kind::SnapshotPull => {
-                Box::pin(async move { self.replica(group)?.serve_fetch(kind, body).await })
+            PeerRequestKind::SnapshotBegin | PeerRequestKind::SnapshotChunk | PeerRequestKind::SnapshotFinish => {
+                Box::pin(async move { self.replica_or_refuse(group)?.handle_snapshot_message(kind, body).await })
             }
-            Kind::ReadIndex => Box::pin(async move { self.replica(group)?.read_index(body).await }),
-            Kind::Forward => Box::pin(async move { self.router.handle_forward(group, body).await }),
-            Kind::Transfer => {
-                Box::pin(async move { self.leaders.handle_transfer(group, body).await })
+            PeerRequestKind::SnapshotManifest | PeerRequestKind::SnapshotPull => {
+                Box::pin(async move { self.replica_or_refuse(group)?.handle_snapshot_fetch(kind, body).await })
             }
-            Kind::Claim => {
-                Box::pin(async move { Ok(self.bootstrap.handle_claim(body).await?.encode()) })
+            PeerRequestKind::ReadIndex => {
+                Box::pin(async move { self.replica_or_refuse(group)?.handle_read_index(body).await })
             }
-            Kind::Release => {
+            PeerRequestKind::Forward => Box::pin(async move { self.router.handle_forward(group, body).await }),
+            PeerRequestKind::Transfer => Box::pin(async move { self.leaders.handle_transfer(group, body).await }),
+            PeerRequestKind::Claim => Box::pin(async move { Ok(self.bootstrap.handle_claim(body).await?.encode()) }),
+            PeerRequestKind::Release => {
                 Box::pin(async move { Ok(self.bootstrap.handle_release(body).await?.encode()) })
             }
-            Kind::Found => {
+            PeerRequestKind::InitializeGroup => {
                 Box::pin(async move { Ok(self.bootstrap.handle_initialize(body).await?.encode()) })
             }
-            Kind::Confirm => Box::pin(async move { Ok(self.router.handle_confirm(body)?) }),
-            Kind::Need => Box::pin(async move { self.membership.handle_need(body).await }),
-            Kind::Publish => Box::pin(ready(self.channels.handle_publish(body))),
-            Kind::Listeners => Box::pin(ready(self.channels.handle_listeners(body))),
-            Kind::History => {
-                Box::pin(async move { self.feed.handle_history(self.replica(group)?, body).await })
+            PeerRequestKind::Confirm => Box::pin(async move { Ok(self.router.handle_confirm(body)?) }),
+            PeerRequestKind::Need => Box::pin(async move { self.membership.handle_require_release(body).await }),
+            PeerRequestKind::Publish => Box::pin(ready(self.channels.handle_publish(body))),
+            PeerRequestKind::Listeners => Box::pin(ready(self.channels.handle_pubsub_query(body))),
+            PeerRequestKind::History => {
+                Box::pin(async move { self.feed.handle_history(self.replica_or_refuse(group)?, body).await })
             }
-            Kind::NotifyFlags => {
-                Box::pin(async move { self.channels.handle_notify_flags(body).await })
-            }
-            Kind::Room => Box::pin(ready(self.replicas.handle_room(from, group, body))),
-            Kind::Cursor => Box::pin(ready(self.cursors.handle_cursor(body))),
-            Kind::View => Box::pin(async move { self.views.handle_view(group, body).await }),
-            Kind::Exchange | Kind::Sightings => {
+            PeerRequestKind::NotifyFlags => Box::pin(async move { self.channels.handle_notify_flags(body).await }),
+            PeerRequestKind::Room => Box::pin(ready(self.replicas.handle_memory_budget(from, group, body))),
+            PeerRequestKind::Cursor => Box::pin(ready(self.cursors.handle_cursor_lookup(body))),
+            PeerRequestKind::View => Box::pin(async move { self.views.handle_view_request(group, body).await }),
+            PeerRequestKind::Exchange | PeerRequestKind::Sightings => {
                 let text = format!("{kind:?} is not served here");
-                Box::pin(ready(Err(Refused::new(Reason::UnknownKind, text))))
+                Box::pin(ready(Err(PeerRequestRefusal::new(PeerRefusalReason::UnknownKind, text))))
             }
         }
     }
 
-    /// Appends a leader's entries, if there is room for them. Heartbeats always pass.
-    async fn append(&self, group: GroupId, body: Bytes) -> Result<Bytes, Refused> {
+    /// Appends a leader's entries, if there is space for them. Heartbeats always pass.
+    async fn handle_append(&self, group: GroupId, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
         let wal = self.ctx.directory.wal();
         let admit = |bytes| {
-            let full = |full| Refused::new(Reason::NotNow, format!("no room for entries: {full}"));
-            wal.admit_append(bytes).map_err(full)
+            let full =
+                |full| PeerRequestRefusal::new(PeerRefusalReason::NotNow, format!("no room for entries: {full}"));
+            wal.reserve_for_append(bytes).map_err(full)
         };
-        let (shard, came) = (self.replica(group)?, Instant::now());
-        network::append(shard.raft(), body, admit, || shard.heard_from_leader(came)).await
+        let (shard, came) = (self.replica_or_refuse(group)?, Instant::now());
+        network::handle_append_entries(shard.raft(), body, admit, || shard.record_leader_contact(came)).await
     }
 
-    fn replica(&self, group: GroupId) -> Result<Shard, Refused> {
-        self.replicas.of_group(group).ok_or_else(|| {
-            Refused::new(Reason::NoReplica, format!("there is no replica of {group} here"))
+    fn replica_or_refuse(&self, group: GroupId) -> Result<Shard, PeerRequestRefusal> {
+        self.replicas.get_by_group(group).ok_or_else(|| {
+            PeerRequestRefusal::new(PeerRefusalReason::NoReplica, format!("there is no replica of {group} here"))
         })
     }
 }

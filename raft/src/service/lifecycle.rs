@@ -10,31 +10,30 @@ use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::cursors::Cursors;
-use super::pubsub::Channels;
-use super::scripts::Scripts;
-use super::views::Views;
-use super::watch::Feed;
-use super::{Inner, Node, dispatch, settings};
-use crate::cluster::bootstrap::Bootstrap;
-use crate::cluster::membership::{Membership, peers};
-use crate::cluster::status::{Monitor, alerts};
-use crate::node::api::Route;
-use crate::node::context::Context;
-use crate::node::directory::{self, Directory};
-use crate::node::leaders::Leaders;
-use crate::node::replicas::{LogOwners, Replicas};
-use crate::node::{NodeConfig, Seams, StartError};
-use crate::routing::{Router, confirm};
-use crate::sys::disk::is_passing;
+use super::cursors::ScanCursors;
+use super::pubsub::PubSubBroker;
+use super::scripts::ScriptCache;
+use super::views::CollectionViewStore;
+use super::watch::ChangeFeed;
+use super::{Node, NodeInner, dispatch, settings};
+use crate::cluster::bootstrap::ClusterBootstrapper;
+use crate::cluster::membership::{MembershipManager, peers};
+use crate::cluster::status::{StatusMonitor, alerts};
+use crate::node::api::ForwardingMode;
+use crate::node::context::NodeContext;
+use crate::node::directory::{self, DataDirectory};
+use crate::node::leaders::LeaderBalancer;
+use crate::node::replicas::{LocalReplicas, LogOwners};
+use crate::node::{NodeConfig, NodeIo, NodeStartError};
+use crate::routing::{RequestRouter, confirm};
+use crate::sys::disk::is_transient;
 use crate::sys::runtime::{self, Task};
-use crate::transport::Transport;
-use crate::transport::refusal::Code;
-use crate::wal::Writer;
+use crate::transport::PeerTransport;
+use crate::transport::refusal::ConnectionRefusalCode;
+use crate::wal::WalWriter;
 
 /// How long a node that stops waits for its replicas and its disk at the very end.
 const HALT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often a node checks for panicked tasks.
 const TASK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a starting node checks whether its replicas are open.
 const OPEN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -43,7 +42,7 @@ const SPACE_CHANGE_BYTES_MIN: u64 = 1 << 20;
 
 /// The writer of the log: a thread on a real disk, a task on a simulated one.
 #[derive(Debug)]
-pub(crate) enum WriterTask {
+pub(crate) enum WalWriterHandle {
     Thread(std::thread::JoinHandle<()>),
     Task(Task<()>),
 }
@@ -52,23 +51,21 @@ impl Node {
     /// Opens the data directory and starts to serve peers.
     ///
     /// Call it inside [`crate::sys::runtime::with_seed`].
-    pub async fn start(config: NodeConfig, seams: Seams) -> Result<Self, StartError> {
+    pub async fn start(config: NodeConfig, seams: NodeIo) -> Result<Self, NodeStartError> {
         for address in [&config.peer_advertise.0, &config.http_advertise] {
             if limits::TEXT_BYTES_MAX < address.len() {
                 let (bytes, most) = (address.len(), limits::TEXT_BYTES_MAX);
-                return Err(StartError(format!(
-                    "an advertised address has {bytes} bytes; the limit is {most}"
-                )));
+                return Err(NodeStartError(format!("an advertised address has {bytes} bytes; the limit is {most}")));
             }
         }
-        let (directory, log_owners, writer) = open_files(&config, &seams).await?;
-        let inner = Arc::new(Inner::new(Context::new(config, seams, directory), log_owners));
-        inner.run_writer(writer);
-        let net = Arc::clone(&inner.ctx.seams.net);
+        let (directory, log_owners, writer) = open_data_files(&config, &seams).await?;
+        let inner = Arc::new(NodeInner::new(NodeContext::new(config, seams, directory), log_owners));
+        inner.spawn_wal_writer(writer);
+        let net = Arc::clone(&inner.ctx.io.net);
         let listen = &inner.ctx.config.peer_listen;
-        let (token, callbacks) = (inner.ctx.config.token.clone(), dispatch::callbacks(&inner));
-        let transport = Transport::start(net, listen, token, callbacks).await.map_err(|error| {
-            StartError(format!(
+        let (token, callbacks) = (inner.ctx.config.token.clone(), dispatch::transport_callbacks(&inner));
+        let transport = PeerTransport::start(net, listen, token, callbacks).await.map_err(|error| {
+            NodeStartError(format!(
                 "cannot listen for peers at {listen}: {error}; choose another address with \
                      --peer"
             ))
@@ -76,32 +73,30 @@ impl Node {
         inner.ctx.set_transport(transport);
         inner.spawn_tasks();
         if inner.ctx.directory.member().is_some() {
-            inner.membership.join().await.map_err(StartError)?;
+            inner.membership.join_cluster().await.map_err(NodeStartError)?;
         }
-        Ok(Self { inner, route: Route::default(), caller: None })
+        Ok(Self { inner, forwarding: ForwardingMode::default(), caller: None })
     }
 
-    /// Stops gracefully: hands over leadership and answers forwarded requests until `deadline`. A
-    /// disk that hangs is not waited for, since nothing acknowledged depends on it.
+    /// Stops gracefully: hands over leadership and serves forwarded requests until `deadline`. A hung disk is not
+    /// waited for, since nothing acknowledged depends on it.
     pub async fn shutdown(&self, deadline: Instant) {
-        self.hand_over(deadline).await;
+        self.hand_over_leadership(deadline).await;
         // The next leader commits entries in flight, and needs the connections to tell this node.
-        self.inner.replicas.settled(deadline).await;
+        self.inner.replicas.wait_for_proposals(deadline).await;
         // Forwarded requests are answered or refused while the replicas are still open.
-        self.inner.ctx.transport().take_leave(deadline).await;
+        self.inner.ctx.transport().drain_inbound(deadline).await;
         if timeout(HALT_TIMEOUT, self.halt()).await.is_err() {
-            tracing::warn!(
-                "the disk is not responding; its pending writes were never acknowledged"
-            );
+            tracing::warn!("the disk is not responding; its pending writes were never acknowledged");
         }
     }
 
     /// Hands over leadership until `deadline` and declines it from now on. Requests are still
     /// served.
-    pub async fn hand_over(&self, deadline: Instant) {
+    pub async fn hand_over_leadership(&self, deadline: Instant) {
         self.inner.ctx.tasks.set_stopping();
-        self.inner.ctx.transport().tell_all();
-        let is_alone = self.inner.ctx.table().meta().nodes().len() <= 1;
+        self.inner.ctx.transport().trigger_status_exchange();
+        let is_alone = self.inner.ctx.routing_table().cluster_map().nodes().len() <= 1;
         if !self.inner.leaders.hand_over_all(deadline).await && !is_alone {
             tracing::warn!("leadership could not be transferred");
         }
@@ -113,27 +108,27 @@ impl Node {
         self.inner.ctx.tasks.abort_all();
         self.inner.replicas.stop_all().await;
         self.inner.ctx.transport().shutdown().await;
-        if let Err(error) = self.inner.ctx.directory.save_memory().await {
+        if let Err(error) = self.inner.ctx.directory.save_peer_history().await {
             tracing::warn!(%error, "the peer state could not be saved");
         }
         self.inner.ctx.directory.wal().close().await;
         let writer = self.inner.writer.lock().unwrap_or_else(PoisonError::into_inner).take();
         match writer {
-            Some(WriterTask::Thread(thread)) => {
+            Some(WalWriterHandle::Thread(thread)) => {
                 // It ends once what is queued is on disk; a panic of its own has aborted already.
                 drop(tokio::task::spawn_blocking(|| thread.join()).await);
             }
-            Some(WriterTask::Task(task)) => drop(task.await),
+            Some(WalWriterHandle::Task(task)) => drop(task.await),
             None => {}
         }
     }
 
     /// Resolves when the node must stop: its disk failed, its peers found its directory out of
     /// date, or a task panicked. Also when it was removed from the cluster: see [`Node::is_removed`].
-    pub async fn failed(&self) -> String {
-        let mut failed = self.inner.ctx.tasks.failure();
+    pub async fn wait_for_failure(&self) -> String {
+        let mut failed = self.inner.ctx.tasks.watch_failure();
         loop {
-            self.inner.check_tasks();
+            self.inner.check_task_panics();
             match timeout(TASK_CHECK_INTERVAL, failed.wait_for(Option::is_some)).await {
                 Ok(Ok(reason)) => return reason.unwrap_or_default(),
                 Ok(Err(_closed)) => std::future::pending().await,
@@ -149,42 +144,41 @@ impl Node {
 }
 
 /// Opens the data directory off the runtime, so that signals are handled during a long recovery.
-async fn open_files(
+async fn open_data_files(
     config: &NodeConfig,
-    seams: &Seams,
-) -> Result<(Directory, LogOwners, Writer), StartError> {
-    let random = Xoshiro256PlusPlus::seed_from_u64(runtime::random().random());
-    let (config, seams, thread) = (config.clone(), seams.clone(), seams.disk.thread());
+    seams: &NodeIo,
+) -> Result<(DataDirectory, LogOwners, WalWriter), NodeStartError> {
+    let random = Xoshiro256PlusPlus::seed_from_u64(runtime::task_rng().random());
+    let (config, seams, thread) = (config.clone(), seams.clone(), seams.disk.blocking_thread());
     let opening = move || {
-        let (directory, writer) = directory::open(&config, &seams, random)?;
+        let (directory, writer) = directory::open_data_directory(&config, &seams, random)?;
         let log_owners = LogOwners::open(&*seams.disk, &config.data);
-        Ok((directory, log_owners.map_err(|error| StartError(error.to_string()))?, writer))
+        Ok((directory, log_owners.map_err(|error| NodeStartError(error.to_string()))?, writer))
     };
     thread.run(opening).await
 }
 
-impl Inner {
-    fn new(ctx: Context, log_owners: LogOwners) -> Self {
+impl NodeInner {
+    fn new(ctx: NodeContext, log_owners: LogOwners) -> Self {
         let shared = Arc::new(ctx);
         let ctx = || Arc::clone(&shared);
-        let shared = Arc::new(Replicas::new(ctx(), log_owners));
+        let shared = Arc::new(LocalReplicas::new(ctx(), log_owners));
         let replicas = || Arc::clone(&shared);
-        let leaders = Arc::new(Leaders::new(ctx(), replicas()));
-        let router = Arc::new(Router::new(ctx(), replicas(), Arc::clone(&leaders)));
-        let monitor = Arc::new(Monitor::new(ctx(), replicas(), Arc::clone(&leaders)));
-        let membership = Arc::new(Membership::new(
+        let leaders = Arc::new(LeaderBalancer::new(ctx(), replicas()));
+        let router = Arc::new(RequestRouter::new(ctx(), replicas(), Arc::clone(&leaders)));
+        let monitor = Arc::new(StatusMonitor::new(ctx(), replicas(), Arc::clone(&leaders)));
+        let membership = Arc::new(MembershipManager::new(
             ctx(),
             replicas(),
             Arc::clone(&leaders),
             Arc::clone(&router),
             Arc::clone(&monitor),
         ));
-        let feed = Arc::new(Feed::new(ctx(), replicas()));
-        let bootstrap =
-            Bootstrap::new(ctx(), replicas(), Arc::clone(&router), Arc::clone(&membership));
+        let feed = Arc::new(ChangeFeed::new(ctx(), replicas()));
+        let bootstrap = ClusterBootstrapper::new(ctx(), replicas(), Arc::clone(&router), Arc::clone(&membership));
         Self {
             bootstrap,
-            channels: Channels::new(ctx(), replicas(), Arc::clone(&feed)),
+            channels: PubSubBroker::new(ctx(), replicas(), Arc::clone(&feed)),
             ctx: ctx(),
             replicas: replicas(),
             leaders,
@@ -192,23 +186,22 @@ impl Inner {
             monitor,
             membership,
             feed,
-            scripts: Scripts::default(),
-            cursors: Cursors::default(),
-            views: Views::new(ctx(), replicas()),
+            scripts: ScriptCache::default(),
+            cursors: ScanCursors::default(),
+            views: CollectionViewStore::new(ctx(), replicas()),
             writer: Mutex::default(),
         }
     }
 
-    fn run_writer(self: &Arc<Self>, writer: Writer) {
-        let disk = Arc::clone(&self.ctx.seams.disk);
-        let task = if disk.simulated_sync().is_none() {
-            WriterTask::Thread(writer.run_thread())
+    fn spawn_wal_writer(self: &Arc<Self>, writer: WalWriter) {
+        let disk = Arc::clone(&self.ctx.io.disk);
+        let task = if disk.simulated_sync_latency().is_none() {
+            WalWriterHandle::Thread(writer.spawn_thread())
         } else {
             let inner = Arc::downgrade(self);
-            let latency = move || disk.simulated_sync().unwrap_or_default();
-            WriterTask::Task(runtime::spawn(async move {
-                if let (Err(error), Some(inner)) = (writer.run_task(latency).await, inner.upgrade())
-                {
+            let latency = move || disk.simulated_sync_latency().unwrap_or_default();
+            WalWriterHandle::Task(runtime::spawn(async move {
+                if let (Err(error), Some(inner)) = (writer.run_task(latency).await, inner.upgrade()) {
                     inner.ctx.tasks.fail(format!("the log cannot be written: {error}"));
                 }
             }))
@@ -218,67 +211,64 @@ impl Inner {
 
     /// Starts the background tasks. Each gets its seed by its place in this order.
     fn spawn_tasks(self: &Arc<Self>) {
-        self.spawn(|inner| confirm::run(Arc::clone(&inner.router)));
-        self.spawn(|inner| alerts::warn_of_latency(Arc::clone(&inner.monitor)));
-        self.spawn(|inner| peers::rediscover(Arc::clone(&inner.membership)));
-        self.spawn(|inner| alerts::run(Arc::clone(&inner.monitor)));
+        self.spawn(|inner| confirm::run_read_confirmer(Arc::clone(&inner.router)));
+        self.spawn(|inner| alerts::warn_of_high_latency(Arc::clone(&inner.monitor)));
+        self.spawn(|inner| peers::rediscover_peers(Arc::clone(&inner.membership)));
+        self.spawn(|inner| alerts::run_alert_logger(Arc::clone(&inner.monitor)));
         self.spawn(|inner| async move { inner.channels.run().await });
         self.spawn(|inner| async move {
-            if let Err(error) = inner.ctx.directory.outlive_leases().await {
+            if let Err(error) = inner.ctx.directory.expire_earlier_leases().await {
                 inner.ctx.tasks.fail(format!("the identity cannot be written: {error}"));
             }
         });
         self.spawn(|inner| async move {
-            let error = inner.ctx.directory.keep_memory().await;
+            let error = inner.ctx.directory.run_peer_history_saver().await;
             let why = format!("the peer state cannot be saved: {error}");
             inner.ctx.tasks.fail(why);
         });
         self.spawn(|inner| async move {
-            let refusal = inner.ctx.transport().must_stop().await;
-            if refusal.code == Code::Left {
+            let refusal = inner.ctx.transport().wait_for_stop_demand().await;
+            if refusal.code == ConnectionRefusalCode::Left {
                 inner.ctx.tasks.set_removed(refusal.text);
             } else {
                 inner.ctx.tasks.fail(refusal.text);
             }
         });
-        self.spawn(|inner| async move { inner.keep_reserve().await });
-        self.spawn(|inner| async move { inner.leaders.balance().await });
-        self.spawn(settings::enforce);
+        self.spawn(|inner| async move { inner.maintain_disk_reserve().await });
+        self.spawn(|inner| async move { inner.leaders.run_balancer().await });
+        self.spawn(settings::enforce_settings);
         self.spawn(|inner| async move { inner.replicas.send_heartbeats().await });
     }
 
-    fn spawn<F: Future<Output = ()> + Send + 'static>(
-        self: &Arc<Self>,
-        task: impl FnOnce(Arc<Self>) -> F,
-    ) {
+    fn spawn<F: Future<Output = ()> + Send + 'static>(self: &Arc<Self>, task: impl FnOnce(Arc<Self>) -> F) {
         self.ctx.tasks.add(runtime::spawn(task(Arc::clone(self))));
     }
 
     /// Reserves disk space for the next start, including what reading the largest snapshot takes.
-    async fn keep_reserve(&self) {
+    async fn maintain_disk_reserve(&self) {
         let mut kept_bytes = 0;
         loop {
             // Until then, this start needs that space.
             while !self.are_replicas_open() {
                 sleep(OPEN_CHECK_INTERVAL).await;
             }
-            match self.grow_reserve(kept_bytes).await {
+            match self.grow_disk_reserve(kept_bytes).await {
                 Ok(bytes) => kept_bytes = bytes,
-                Err(error) if is_passing(&error) => {}
+                Err(error) if is_transient(&error) => {}
                 Err(error) => {
                     let why = format!("the disk reserve cannot be written: {error}");
                     return self.ctx.tasks.fail(why);
                 }
             }
             // A timeout is as good a reason to look again.
-            timeout(limits::START_RESERVE_INTERVAL, self.free_space_changed()).await.ok();
+            timeout(limits::START_RESERVE_INTERVAL, self.wait_for_free_space_change()).await.ok();
         }
     }
 
     /// Grows a reserve of `kept_bytes` if the snapshots need more. Returns its size, as far as that is certain.
-    async fn grow_reserve(&self, kept_bytes: u64) -> io::Result<u64> {
-        let snapshots = Arc::clone(&self.ctx.seams.snapshots);
-        let reading = snapshots.thread().run(move || snapshots.reading_bytes());
+    async fn grow_disk_reserve(&self, kept_bytes: u64) -> io::Result<u64> {
+        let snapshots = Arc::clone(&self.ctx.io.snapshots);
+        let reading = snapshots.blocking_thread().run(move || snapshots.read_scratch_bytes());
         let reading_bytes = reading.await?.unwrap_or(0);
         let needed_bytes = limits::START_RESERVE_BYTES as u64 + reading_bytes;
         if needed_bytes <= kept_bytes {
@@ -286,14 +276,14 @@ impl Inner {
         }
         // A bit more, so that it does not grow each time.
         let bytes = needed_bytes + reading_bytes / 4;
-        Ok(if self.ctx.directory.reserve(bytes).await? { bytes } else { kept_bytes })
+        Ok(if self.ctx.directory.reserve_disk_space(bytes).await? { bytes } else { kept_bytes })
     }
 
-    async fn free_space_changed(&self) {
-        let free_bytes = || self.ctx.directory.space().free_bytes;
+    async fn wait_for_free_space_change(&self) {
+        let free_bytes = || self.ctx.directory.disk_space().free_bytes;
         let before = free_bytes();
         while free_bytes().abs_diff(before) < SPACE_CHANGE_BYTES_MIN {
-            sleep(limits::SPACE_POLL_INTERVAL).await;
+            sleep(limits::MEMORY_POLL_INTERVAL).await;
         }
     }
 
@@ -302,22 +292,21 @@ impl Inner {
         if self.ctx.directory.member().is_none() {
             return true;
         }
-        let (me, table) = (self.ctx.me(), self.ctx.table());
-        let is_here =
-            |shard: &&ShardId| table.meta().replicas(**shard).iter().any(|it| it.node() == me);
-        let mut assigned = table.meta().shards().keys().filter(is_here);
+        let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
+        let is_here = |shard: &&ShardId| table.cluster_map().replicas(**shard).iter().any(|it| it.node() == me);
+        let mut assigned = table.cluster_map().shards().keys().filter(is_here);
         table.is_known() && assigned.all(|shard| self.replicas.get(*shard).is_some())
     }
 
     /// Fails the node if a task has panicked. It would otherwise look healthy while it never
     /// reconnects or never saves a snapshot.
-    fn check_tasks(&self) {
-        self.ctx.tasks.reap();
-        if let Some(why) = self.ctx.transport().panicked() {
+    fn check_task_panics(&self) {
+        self.ctx.tasks.reap_finished();
+        if let Some(why) = self.ctx.transport().task_panic_message() {
             self.ctx.tasks.fail(format!("a transport task has exited: {why}"));
         }
         for shard in self.replicas.all() {
-            if let Some(why) = shard.panicked() {
+            if let Some(why) = shard.task_panic_message() {
                 self.ctx.tasks.fail(format!("a task of {} has exited: {why}", shard.group()));
             }
         }

@@ -25,59 +25,57 @@ use std::sync::{Arc, Mutex};
 
 use steadfast_codec::types::ClusterId;
 
-use self::cursors::Cursors;
-use self::lifecycle::WriterTask;
-use self::pubsub::Channels;
-use self::scripts::Scripts;
-use self::views::Views;
-use self::watch::Feed;
-use crate::cluster::bootstrap::Bootstrap;
-use crate::cluster::membership::Membership;
-use crate::cluster::status::Monitor;
-use crate::node::Settings;
-use crate::node::api::Route;
-use crate::node::context::Context;
-use crate::node::leaders::Leaders;
-use crate::node::replicas::Replicas;
-use crate::routing::Router;
-use crate::sys::runtime::Threads;
-use crate::transport::token::Token;
+use self::cursors::ScanCursors;
+use self::lifecycle::WalWriterHandle;
+use self::pubsub::PubSubBroker;
+use self::scripts::ScriptCache;
+use self::views::CollectionViewStore;
+use self::watch::ChangeFeed;
+use crate::cluster::bootstrap::ClusterBootstrapper;
+use crate::cluster::membership::MembershipManager;
+use crate::cluster::status::StatusMonitor;
+use crate::node::NodeSettings;
+use crate::node::api::ForwardingMode;
+use crate::node::context::NodeContext;
+use crate::node::leaders::LeaderBalancer;
+use crate::node::replicas::LocalReplicas;
+use crate::routing::RequestRouter;
+use crate::sys::runtime::RuntimeThreads;
+use crate::transport::token::ClusterToken;
 
 /// A running node. Cheap to clone; all clones are one node.
 #[derive(Clone, Debug)]
 pub struct Node {
-    pub(crate) inner: Arc<Inner>,
-    pub(crate) route: Route,
+    pub(crate) inner: Arc<NodeInner>,
+    pub(crate) forwarding: ForwardingMode,
     /// The user that it acts for. `None`: an administrator, or the node itself.
-    pub(crate) caller: Option<Arc<access::Caller>>,
+    pub(crate) caller: Option<Arc<access::AuthenticatedCaller>>,
 }
 
-/// The parts of a node. Each holds those below it that it needs.
-pub(crate) struct Inner {
-    pub(crate) ctx: Arc<Context>,
-    pub(crate) replicas: Arc<Replicas>,
-    pub(crate) leaders: Arc<Leaders>,
-    pub(crate) router: Arc<Router>,
-    pub(crate) monitor: Arc<Monitor>,
-    pub(crate) membership: Arc<Membership>,
-    pub(crate) bootstrap: Bootstrap,
-    pub(crate) feed: Arc<Feed>,
-    pub(crate) channels: Channels,
-    pub(crate) scripts: Scripts,
-    pub(crate) cursors: Cursors,
-    pub(crate) views: Views,
-    pub(crate) writer: Mutex<Option<WriterTask>>,
+pub(crate) struct NodeInner {
+    pub(crate) ctx: Arc<NodeContext>,
+    pub(crate) replicas: Arc<LocalReplicas>,
+    pub(crate) leaders: Arc<LeaderBalancer>,
+    pub(crate) router: Arc<RequestRouter>,
+    pub(crate) monitor: Arc<StatusMonitor>,
+    pub(crate) membership: Arc<MembershipManager>,
+    pub(crate) bootstrap: ClusterBootstrapper,
+    pub(crate) feed: Arc<ChangeFeed>,
+    pub(crate) channels: PubSubBroker,
+    pub(crate) scripts: ScriptCache,
+    pub(crate) cursors: ScanCursors,
+    pub(crate) views: CollectionViewStore,
+    pub(crate) writer: Mutex<Option<WalWriterHandle>>,
 }
 
 impl Node {
-    /// Returns a handle that uses `route` for shards led by other nodes.
-    pub fn via(&self, route: Route) -> Self {
-        Self { route, ..self.clone() }
+    /// Returns a handle that uses `forwarding` for shards led by other nodes.
+    pub fn with_forwarding(&self, forwarding: ForwardingMode) -> Self {
+        Self { forwarding, ..self.clone() }
     }
 
-    /// Returns the route of this handle.
-    pub fn route(&self) -> Route {
-        self.route
+    pub fn forwarding_mode(&self) -> ForwardingMode {
+        self.forwarding
     }
 
     /// Returns how many bytes of keys and values it may hold, if that is bounded.
@@ -86,33 +84,31 @@ impl Node {
     }
 
     /// Returns the secret that clients and peers must know.
-    pub fn token(&self) -> &Token {
+    pub fn token(&self) -> &ClusterToken {
         &self.inner.ctx.config.token
     }
 
-    /// Returns its timers, sizes and bounds.
-    pub fn settings(&self) -> &Settings {
+    pub fn settings(&self) -> &NodeSettings {
         &self.inner.ctx.config.settings
     }
 
     /// Returns its threads, which connections of clients share.
-    pub fn threads(&self) -> &Threads {
-        &self.inner.ctx.seams.threads
+    pub fn threads(&self) -> &RuntimeThreads {
+        &self.inner.ctx.io.threads
     }
 
-    /// Returns the cluster that the node belongs to, if it does.
-    pub fn cluster(&self) -> Option<ClusterId> {
+    pub fn cluster_id(&self) -> Option<ClusterId> {
         self.inner.ctx.directory.member().map(|member| member.cluster)
     }
 
     /// Returns the wall clock in Unix milliseconds, for deadlines exchanged with clients.
     pub fn wall_ms(&self) -> u64 {
-        self.inner.ctx.seams.clock.wall_ms()
+        self.inner.ctx.io.clock.wall_ms()
     }
 }
 
-impl fmt::Debug for Inner {
+impl fmt::Debug for NodeInner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Node({})", self.ctx.me())
+        write!(f, "Node({})", self.ctx.node_id())
     }
 }

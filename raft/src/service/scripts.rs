@@ -9,10 +9,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_lua::library;
-use steadfast_state::commands::Operation;
-use steadfast_state::commands::args::{wrong_arity, wrong_number_for};
+use steadfast_state::commands::CommandSpec;
+use steadfast_state::commands::args::{subcommand_arity_error, wrong_arity_error};
 use steadfast_state::commands::script::{FCALL, FCALL_RO, NOT_BUSY};
-use steadfast_state::entry::call::{Call, Output};
+use steadfast_state::entry::call::{CallReply, RedisCall};
 use steadfast_state::failure::Failure;
 
 use crate::service::Node;
@@ -31,12 +31,11 @@ const HELP: &[&str] = &[
     "    Says this.",
 ];
 
-/// Scripts, by their SHA-1.
 #[derive(Debug, Default)]
-pub(crate) struct Scripts(Mutex<Known>);
+pub(crate) struct ScriptCache(Mutex<ScriptCacheState>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct ScriptCacheState {
     texts: BTreeMap<Bytes, (u64, Bytes)>,
     /// The hashes in the order of their last use.
     used: BTreeMap<u64, Bytes>,
@@ -44,8 +43,8 @@ struct Known {
     bytes: usize,
 }
 
-impl Known {
-    fn find(&mut self, hash: &[u8]) -> Option<Bytes> {
+impl ScriptCacheState {
+    fn get_script(&mut self, hash: &[u8]) -> Option<Bytes> {
         let hash = Bytes::from(hash.to_ascii_lowercase());
         let (used, text) = self.texts.get_mut(&hash)?;
         self.uses += 1;
@@ -55,10 +54,10 @@ impl Known {
         Some(text.clone())
     }
 
-    /// Remembers a script, and returns its hash.
-    fn keep(&mut self, text: &Bytes) -> Bytes {
-        let hash = Bytes::from(steadfast_lua::sha1(text));
-        if self.find(&hash).is_none() {
+    /// Returns its hash.
+    fn insert_script(&mut self, text: &Bytes) -> Bytes {
+        let hash = Bytes::from(steadfast_lua::sha1_hex(text));
+        if self.get_script(&hash).is_none() {
             self.uses += 1;
             self.bytes += text.len();
             self.used.insert(self.uses, hash.clone());
@@ -73,86 +72,75 @@ impl Known {
     }
 }
 
-impl Scripts {
-    fn known(&self) -> MutexGuard<'_, Known> {
+impl ScriptCache {
+    fn lock(&self) -> MutexGuard<'_, ScriptCacheState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Replaces a known hash by its script, and caches scripts that are sent as text.
-    pub(crate) fn complete(&self, mut call: Call) -> Call {
-        let is_eval =
-            || Operation::numbered(call.operation).is_some_and(|it| it.name.starts_with("EVAL"));
-        let Some(script) = call.script().filter(|_| is_eval()) else { return call };
+    pub(crate) fn resolve_script(&self, mut call: RedisCall) -> RedisCall {
+        let is_eval = || CommandSpec::by_number(call.operation).is_some_and(|it| it.name.starts_with("EVAL"));
+        let Some(script) = call.as_script().filter(|_| is_eval()) else { return call };
         if !script.is_hash {
-            self.known().keep(script.text);
+            self.lock().insert_script(script.text);
             return call;
         }
-        let name: &[u8] = if script.only_reads { b"EVAL_RO" } else { b"EVAL" };
-        if let (Some(text), Some((operation, _))) =
-            (self.known().find(script.text), Operation::named(name))
-        {
+        let name: &[u8] = if script.is_read_only { b"EVAL_RO" } else { b"EVAL" };
+        if let (Some(text), Some((operation, _))) = (self.lock().get_script(script.text), CommandSpec::by_name(name)) {
             call.operation = operation;
-            call.words[0] = text;
+            call.args[0] = text;
         }
         call
     }
 }
 
 impl Node {
-    /// Answers `SCRIPT`, which is about the scripts that this node remembers.
-    pub fn script(&self, words: &[Bytes]) -> Result<Output, Failure> {
-        let [what, words @ ..] = words else {
-            return Err(wrong_arity("SCRIPT"));
+    /// Runs `SCRIPT` on this node's script cache.
+    pub fn run_script_command(&self, args: &[Bytes]) -> Result<CallReply, Failure> {
+        let [what, args @ ..] = args else {
+            return Err(wrong_arity_error("SCRIPT"));
         };
-        let mut known = self.inner.scripts.known();
-        match (what.to_ascii_uppercase().as_slice(), words) {
+        let mut known = self.inner.scripts.lock();
+        match (what.to_ascii_uppercase().as_slice(), args) {
             (b"LOAD", [text]) => {
-                steadfast_lua::check(text)?;
-                Ok(Output::Bytes(known.keep(text)))
+                steadfast_lua::check_syntax(text)?;
+                Ok(CallReply::Bytes(known.insert_script(text)))
             }
             (b"EXISTS", hashes @ [_, ..]) => {
-                let exists = |hash: &Bytes| Output::Integer(known.find(hash).is_some().into());
-                Ok(Output::List(hashes.iter().map(exists).collect()))
+                let exists = |hash: &Bytes| CallReply::Integer(known.get_script(hash).is_some().into());
+                Ok(CallReply::List(hashes.iter().map(exists).collect()))
             }
             (b"FLUSH", _) => {
-                let how = words.first().map(|how| how.to_ascii_uppercase());
-                if 1 < words.len() || !matches!(how.as_deref(), None | Some(b"SYNC" | b"ASYNC")) {
+                let how = args.first().map(|how| how.to_ascii_uppercase());
+                if 1 < args.len() || !matches!(how.as_deref(), None | Some(b"SYNC" | b"ASYNC")) {
                     return Err("SCRIPT FLUSH only support SYNC|ASYNC option".into());
                 }
-                *known = Known::default();
-                Ok(Output::Done)
+                *known = ScriptCacheState::default();
+                Ok(CallReply::Done)
             }
 
             (b"KILL", []) => Err(NOT_BUSY),
             (b"HELP", []) => {
-                let lines = HELP.iter().map(|line| Output::Status((*line).into()));
-                Ok(Output::List(lines.collect()))
+                let lines = HELP.iter().map(|line| CallReply::Status((*line).into()));
+                Ok(CallReply::List(lines.collect()))
             }
-            (b"LOAD" | b"EXISTS" | b"KILL" | b"HELP", _) => Err(wrong_number_for("SCRIPT", what)),
-            _ => {
-                Err(format!("unknown subcommand '{}'. Try SCRIPT HELP.", what.escape_ascii())
-                    .into())
-            }
+            (b"LOAD" | b"EXISTS" | b"KILL" | b"HELP", _) => Err(subcommand_arity_error("SCRIPT", what)),
+            _ => Err(format!("unknown subcommand '{}'. Try SCRIPT HELP.", what.escape_ascii()).into()),
         }
     }
 
-    /// Turns an `FCALL` into a script.
-    pub(crate) fn with_function(
-        &self,
-        operation: &Operation,
-        mut call: Call,
-    ) -> Result<Call, Failure> {
+    pub(crate) fn fcall_to_script(&self, operation: &CommandSpec, mut call: RedisCall) -> Result<RedisCall, Failure> {
         if ![FCALL.name, FCALL_RO.name].contains(&operation.name) {
             return Ok(call);
         }
         let libraries = self.libraries();
-        let (library, function) = libraries.find(&call.words[0]).ok_or("Function not found")?;
+        let (library, function) = libraries.find_function(&call.args[0]).ok_or("Function not found")?;
         if function.flags.iter().any(|flag| flag == "no-writes") {
-            (call.operation, _) = Operation::named(FCALL_RO.name.as_bytes()).expect("it is listed");
+            (call.operation, _) = CommandSpec::by_name(FCALL_RO.name.as_bytes()).expect("it is listed");
         } else if operation.name == FCALL_RO.name {
             return Err("Can not execute a script with write flag using *_ro command.".into());
         }
-        call.words[0] = library::caller(library, function);
+        call.args[0] = library::build_call_script(library, function);
         Ok(call)
     }
 }
@@ -162,13 +150,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_scripts_make_room() {
-        let mut known = Known::default();
+    fn script_cache_evicts_the_least_recently_used() {
+        let mut known = ScriptCacheState::default();
         let text = |number: u8| Bytes::from(vec![number; limits::SCRIPTS_BYTES_MAX / 4]);
-        let hashes: Vec<_> = (0..3).map(|number| known.keep(&text(number))).collect();
-        assert_eq!(known.find(&hashes[0].to_ascii_uppercase()), Some(text(0)));
-        known.keep(&text(3));
-        let left: Vec<_> = hashes.iter().map(|hash| known.find(hash).is_some()).collect();
+        let hashes: Vec<_> = (0..3).map(|number| known.insert_script(&text(number))).collect();
+        assert_eq!(known.get_script(&hashes[0].to_ascii_uppercase()), Some(text(0)));
+        known.insert_script(&text(3));
+        let left: Vec<_> = hashes.iter().map(|hash| known.get_script(hash).is_some()).collect();
         assert_eq!(left, [true, false, true]);
         assert_eq!(known.bytes, 3 * text(0).len());
         assert_eq!((known.texts.len(), known.used.len()), (3, 3));

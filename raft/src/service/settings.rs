@@ -11,47 +11,45 @@ use futures_util::future::join_all;
 use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
 use steadfast_lua::library;
-use steadfast_state::entry::Command;
-use steadfast_state::entry::access::Users;
-use steadfast_state::entry::eviction::Policy;
-use steadfast_state::entry::library::{Libraries, Library};
+use steadfast_state::entry::LogCommand;
+use steadfast_state::entry::access::UserDirectory;
+use steadfast_state::entry::eviction::EvictionPolicy;
+use steadfast_state::entry::library::{FunctionLibraries, FunctionLibrary};
 use steadfast_state::entry::meta::MetaCommand;
-use steadfast_state::entry::namespace::{NamespaceError, Namespaces};
+use steadfast_state::entry::namespace::{NamespaceError, NamespaceTable};
 use steadfast_state::failure::Failure;
 use tokio::time::{Instant, sleep};
 
-use crate::node::api::{NodeFacts, Refusal, RequestError, Route, UnknownOutcome};
+use crate::node::api::{ForwardingMode, NodeReport, RequestError, RequestRefusal, UnknownOutcomeCause};
 use crate::node::context::RoutingTable;
 use crate::node::elapsed_ms;
 use crate::routing::read::MapVersionRequest;
-use crate::routing::write::ChangeRequest;
-use crate::service::{Inner, Node};
+use crate::routing::write::ShardChangeRequest;
+use crate::service::{Node, NodeInner};
 
-/// How often the peers' reports are polled.
 const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a change of settings waits for nodes that do not have it yet.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Node {
-    /// Returns the namespaces, as far as this node knows.
-    pub fn namespaces(&self) -> Arc<Namespaces> {
-        Arc::clone(self.inner.ctx.table().meta().namespaces())
+    pub fn namespaces(&self) -> Arc<NamespaceTable> {
+        Arc::clone(self.inner.ctx.routing_table().cluster_map().namespaces())
     }
 
     /// Changes the namespaces and waits until all shards enforce them. `edit` is retried on
     /// conflict.
     pub async fn edit_namespaces(
         &self,
-        edit: impl Fn(&mut Namespaces) -> Result<(), NamespaceError>,
+        edit: impl Fn(&mut NamespaceTable) -> Result<(), NamespaceError>,
         deadline: Instant,
-    ) -> Result<Result<Namespaces, NamespaceError>, RequestError> {
+    ) -> Result<Result<NamespaceTable, NamespaceError>, RequestError> {
         loop {
-            let table = self.newest_settings(deadline).await?;
-            let mut edited = Namespaces::clone(table.meta().namespaces());
+            let table = self.settings_linearizable(deadline).await?;
+            let mut edited = NamespaceTable::clone(table.cluster_map().namespaces());
             if let Err(error) = edit(&mut edited) {
                 return Ok(Err(error));
             }
-            if edited != **table.meta().namespaces() {
+            if edited != **table.cluster_map().namespaces() {
                 edited.version += 1;
                 let command = MetaCommand::Namespaces(edited.clone().into());
                 if !self.change_settings(command, deadline).await? {
@@ -59,83 +57,72 @@ impl Node {
                 }
             }
             // Even if nothing changed: this may repeat a request that failed midway.
-            let shards = table.meta().shards().keys().copied().collect();
+            let shards = table.cluster_map().shards().keys().copied().collect();
             copy_namespaces(&self.inner, &edited, shards, deadline).await?;
             return Ok(Ok(edited));
         }
     }
 
-    /// Returns the eviction policy, as far as this node knows.
-    pub fn eviction(&self) -> Policy {
-        self.inner.ctx.table().meta().eviction()
+    pub fn eviction_policy(&self) -> EvictionPolicy {
+        self.inner.ctx.routing_table().cluster_map().eviction_policy()
     }
 
-    /// Sets the eviction policy. Returns whether it changed.
-    pub async fn set_eviction(
-        &self,
-        policy: Policy,
-        deadline: Instant,
-    ) -> Result<bool, RequestError> {
-        self.change_settings(MetaCommand::Evict(policy), deadline).await
+    /// Returns whether it changed.
+    pub async fn set_eviction_policy(&self, policy: EvictionPolicy, deadline: Instant) -> Result<bool, RequestError> {
+        self.change_settings(MetaCommand::SetEvictionPolicy(policy), deadline).await
     }
 
     /// Returns users and roles as this node knows them, or why it knows none yet.
-    pub fn users(&self) -> Result<Arc<Users>, Refusal> {
-        let table = self.inner.ctx.table();
+    pub fn users(&self) -> Result<Arc<UserDirectory>, RequestRefusal> {
+        let table = self.inner.ctx.routing_table();
         if table.is_known() {
-            Ok(Arc::clone(table.meta().users()))
+            Ok(Arc::clone(table.cluster_map().users()))
         } else {
-            Err(self.inner.replicas.no_replica())
+            Err(self.inner.replicas.no_map_refusal())
         }
     }
 
     /// Returns them with every change that was acknowledged before.
-    pub async fn newest_users(&self, deadline: Instant) -> Result<Arc<Users>, RequestError> {
-        Ok(Arc::clone(self.newest_settings(deadline).await?.meta().users()))
+    pub async fn users_linearizable(&self, deadline: Instant) -> Result<Arc<UserDirectory>, RequestError> {
+        Ok(Arc::clone(self.settings_linearizable(deadline).await?.cluster_map().users()))
     }
 
     /// Replaces users and roles by an edited copy. Returns `false` if they have changed since the copy was made.
-    pub async fn replace_users(
-        &self,
-        edited: Users,
-        deadline: Instant,
-    ) -> Result<bool, RequestError> {
-        let next = Users { version: edited.version + 1, ..edited };
+    pub async fn replace_users(&self, edited: UserDirectory, deadline: Instant) -> Result<bool, RequestError> {
+        let next = UserDirectory { version: edited.version + 1, ..edited };
         self.change_settings(MetaCommand::Users(Arc::new(next)), deadline).await
     }
 
-    /// Returns the libraries, as far as this node knows.
-    pub fn libraries(&self) -> Arc<Libraries> {
-        Arc::clone(self.inner.ctx.table().meta().libraries())
+    pub fn libraries(&self) -> Arc<FunctionLibraries> {
+        Arc::clone(self.inner.ctx.routing_table().cluster_map().libraries())
     }
 
     /// Waits until this node knows every change of the libraries that was acknowledged before. Call it before parsing
     /// an `FCALL`, which takes the function's code from here: a node that was paused or cut off may have older code.
     pub async fn sync_libraries(&self, deadline: Instant) -> Result<(), RequestError> {
-        self.newest_settings(deadline).await.map(drop)
+        self.settings_linearizable(deadline).await.map(drop)
     }
 
     /// Reads a library, off the thread that serves.
-    pub async fn read_library(&self, code: Bytes) -> Result<(String, Library), Failure> {
-        let read =
-            self.inner.ctx.seams.snapshots.thread().run(move || Ok(library::load(&code))).await;
+    pub async fn parse_library(&self, code: Bytes) -> Result<(String, FunctionLibrary), Failure> {
+        let read = self.inner.ctx.io.snapshots.blocking_thread().run(move || Ok(library::load_library(&code))).await;
         read.unwrap_or_else(|error: std::io::Error| Err(error.to_string().into()))
     }
 
     /// Changes the function libraries, unless `edit` fails. `edit` is retried on conflict.
     pub async fn edit_libraries(
         &self,
-        edit: impl Fn(&mut Libraries) -> Result<(), Failure>,
+        edit: impl Fn(&mut FunctionLibraries) -> Result<(), Failure>,
         deadline: Instant,
     ) -> Result<Result<(), Failure>, RequestError> {
         loop {
-            let before = Arc::clone(self.newest_settings(deadline).await?.meta().libraries());
-            let mut after = Libraries::clone(&before);
+            let before = Arc::clone(self.settings_linearizable(deadline).await?.cluster_map().libraries());
+            let mut after = FunctionLibraries::clone(&before);
             let edited = edit(&mut after);
             if edited.is_err() || after == *before {
                 return Ok(edited);
             }
-            if limits::LIBRARIES_BYTES_MAX < after.bytes() {
+            if limits::LIBRARIES_BYTES_MAX < after.encoded_bytes() {
                 return Ok(Err("all libraries together have 1 MiB at most".into()));
             }
             after.version += 1;
@@ -146,36 +133,31 @@ impl Node {
     }
 
     /// Returns a map that has every change of settings that was acknowledged before.
-    async fn newest_settings(&self, deadline: Instant) -> Result<Arc<RoutingTable>, RequestError> {
-        let version = self.inner.router.serve(&MapVersionRequest, Route::Proxy, deadline).await?;
+    async fn settings_linearizable(&self, deadline: Instant) -> Result<Arc<RoutingTable>, RequestError> {
+        let version = self.inner.router.serve(&MapVersionRequest, ForwardingMode::Proxy, deadline).await?;
         if self.inner.router.wait_for_map(version, deadline).await {
-            return Ok(self.inner.ctx.table());
+            return Ok(self.inner.ctx.routing_table());
         }
-        let (shard, node) = (ShardId::META, self.inner.ctx.me());
-        Err(RequestError::NotApplied(Refusal::TooStale { shard, node, staleness_ms: None }))
+        let (shard, node) = (ShardId::META, self.inner.ctx.node_id());
+        Err(RequestError::NotApplied(RequestRefusal::TooStale { shard, node, staleness_ms: None }))
     }
 
     /// Changes a setting and briefly waits for all nodes to apply it. Returns whether it changed.
-    pub(crate) async fn change_settings(
-        &self,
-        command: MetaCommand,
-        deadline: Instant,
-    ) -> Result<bool, RequestError> {
-        self.inner.router.knows_operations(deadline).await.map_err(RequestError::NotApplied)?;
+    pub(crate) async fn change_settings(&self, command: MetaCommand, deadline: Instant) -> Result<bool, RequestError> {
+        self.inner.router.wait_for_command_support(deadline).await.map_err(RequestError::NotApplied)?;
         let (_, changed) = self.inner.router.change_map(command, deadline).await?;
         if changed {
-            self.wait_for_peers(deadline.min(Instant::now() + PROPAGATION_TIMEOUT)).await;
+            self.wait_for_map_propagation(deadline.min(Instant::now() + PROPAGATION_TIMEOUT)).await;
         }
         Ok(changed)
     }
 
     /// Waits until all reachable nodes report a map as new as this node's.
-    async fn wait_for_peers(&self, deadline: Instant) {
-        let meta =
-            self.inner.replicas.all().into_iter().find(|it| it.group().shard == ShardId::META);
-        let position = meta.and_then(|meta| meta.progress().borrow().position);
+    async fn wait_for_map_propagation(&self, deadline: Instant) {
+        let meta = self.inner.replicas.all().into_iter().find(|it| it.group().shard == ShardId::META);
+        let position = meta.and_then(|meta| meta.watch_progress().borrow().position);
         let wanted = position.map(|position| position.index);
-        let is_behind = |facts: &NodeFacts| {
+        let is_behind = |facts: &NodeReport| {
             let replica = facts.replicas.iter().find(|it| it.group.shard == ShardId::META);
             facts.is_fresh() && replica.is_some_and(|it| it.applied < wanted)
         };
@@ -186,30 +168,28 @@ impl Node {
 }
 
 /// Frees memory where this node is nearly full, and brings lagging shards up to the map's namespaces.
-pub(crate) async fn enforce(inner: Arc<Inner>) {
-    let mut tables = inner.ctx.watch_table();
+pub(crate) async fn enforce_settings(inner: Arc<NodeInner>) {
+    let mut tables = inner.ctx.watch_routing_table();
     loop {
-        let table = inner.ctx.table();
+        let table = inner.ctx.routing_table();
         catch_up_namespaces(&inner).await;
-        inner.replicas.make_room();
+        inner.replicas.request_evictions();
         tokio::select! {
             biased;
             _changed = tables.wait_for(|new| new.version() != table.version()) => {}
-            () = sleep(limits::SPACE_POLL_INTERVAL) => {}
-            () = inner.replicas.follow_pressure() => {}
+            () = sleep(limits::MEMORY_POLL_INTERVAL) => {}
+            () = inner.replicas.update_budgets_on_pressure() => {}
         }
     }
 }
 
 /// Copies the namespaces to the shards that are led here and lack the latest change.
-async fn catch_up_namespaces(inner: &Inner) {
-    let namespaces = Arc::clone(inner.ctx.table().meta().namespaces());
+async fn catch_up_namespaces(inner: &NodeInner) {
+    let namespaces = Arc::clone(inner.ctx.routing_table().cluster_map().namespaces());
     let mut behind = inner.replicas.all();
-    behind.retain(|it| {
-        it.leads() && it.content().state.namespaces().settings().version < namespaces.version
-    });
+    behind.retain(|it| it.is_leader() && it.content().state.namespaces().settings().version < namespaces.version);
     let behind = behind.iter().map(|it| it.group().shard).collect();
-    let deadline = Instant::now() + limits::SPACE_POLL_INTERVAL;
+    let deadline = Instant::now() + limits::MEMORY_POLL_INTERVAL;
     if let Err(error) = copy_namespaces(inner, &namespaces, behind, deadline).await {
         tracing::debug!(%error, "copying the namespaces will be retried");
     }
@@ -217,8 +197,8 @@ async fn catch_up_namespaces(inner: &Inner) {
 
 /// Copies namespaces that the meta shard has accepted to the data shards among `shards`.
 async fn copy_namespaces(
-    inner: &Inner,
-    namespaces: &Namespaces,
+    inner: &NodeInner,
+    namespaces: &NamespaceTable,
     mut shards: Vec<ShardId>,
     deadline: Instant,
 ) -> Result<(), RequestError> {
@@ -226,19 +206,16 @@ async fn copy_namespaces(
     if shards.is_empty() {
         return Ok(());
     }
-    let data_shards = inner.ctx.table().meta().shards().len() as u64 - 1;
-    let command = Command::Meta(MetaCommand::Namespaces(namespaces.per_shard(data_shards).into()));
+    let data_shards = inner.ctx.routing_table().cluster_map().shards().len() as u64 - 1;
+    let command = LogCommand::Meta(MetaCommand::Namespaces(namespaces.per_shard_share(data_shards).into()));
     let started = Instant::now();
     let copies = shards.into_iter().map(|shard| {
-        let change = ChangeRequest { shard, command: command.clone() };
+        let change = ShardChangeRequest { shard, command: command.clone() };
         async move {
-            inner.router.serve(&change, Route::Proxy, deadline).await.map(drop).map_err(|error| {
+            inner.router.serve(&change, ForwardingMode::Proxy, deadline).await.map(drop).map_err(|error| {
                 tracing::info!(%shard, %error, "the shard lacks the latest namespaces");
                 // Whatever this shard said, the change is decided and will reach it.
-                RequestError::Unknown(UnknownOutcome::Deadline {
-                    shard,
-                    waited_ms: elapsed_ms(started),
-                })
+                RequestError::Unknown(UnknownOutcomeCause::Deadline { shard, waited_ms: elapsed_ms(started) })
             })
         }
     });

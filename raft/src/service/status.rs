@@ -11,90 +11,90 @@ use steadfast_codec::types::ShardId;
 use tokio::time::sleep;
 
 use super::Node;
-use crate::cluster::status::cache::{CacheCounts, KEYS_PER_STEP, PAUSE, Rank, Removed, TopKey};
-use crate::cluster::status::health::{Conditions, ImportGuard};
-use crate::cluster::status::metrics::Labels;
-use crate::node::api::{NodeFacts, Routing, ShardFacts, Status};
+use crate::cluster::status::cache::{
+    KEYS_PER_STEP, KeyRanking, NodeCacheStats, RankedKey, RemovedKeyCounts, SCAN_PAUSE,
+};
+use crate::cluster::status::health::{ClusterProblems, RunningImportGuard};
+use crate::cluster::status::metrics::LabelPair;
+use crate::node::api::{LocalClusterStatus, NodeReport, RoutingInfo, ShardReport};
 use crate::replica::Shard;
 use crate::replica::namespaces::NamespaceCounts;
-use crate::transport::exchange::Ports;
+use crate::transport::exchange::ClientPorts;
 
 impl Node {
     /// Returns what this node knows, without asking anyone.
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> LocalClusterStatus {
         let inner = &self.inner;
-        let table = inner.ctx.table();
-        Status {
+        let table = inner.ctx.routing_table();
+        LocalClusterStatus {
             member: inner.ctx.directory.member().map(|member| (member.cluster, member.node)),
             stopping: inner.ctx.tasks.is_stopping(),
-            map: table.version(),
-            paused: table.meta().is_paused(),
+            map_version: table.version(),
+            paused: table.cluster_map().is_paused(),
             nodes: inner.monitor.node_statuses(),
             shards: inner.monitor.shard_statuses(),
         }
     }
 
     /// Returns why this node should not be sent requests, or `None` if it may.
-    pub fn unready(&self) -> Option<String> {
-        self.inner.monitor.unready()
+    pub fn why_not_ready(&self) -> Option<String> {
+        self.inner.monitor.why_not_ready()
     }
 
     /// Returns where keys are, as this node knows it, without asking anyone.
-    pub fn routing(&self) -> Routing {
+    pub fn routing_info(&self) -> RoutingInfo {
         let inner = &self.inner;
-        let table = inner.ctx.table();
-        let records = table.meta().shards().values();
+        let table = inner.ctx.routing_table();
+        let records = table.cluster_map().shards().values();
         let nodes = self.status().nodes.into_iter();
-        Routing {
+        RoutingInfo {
             cluster: inner.ctx.directory.member().map(|member| member.cluster),
             epoch: records.clone().map(|record| record.epoch).max().unwrap_or_default(),
             age_ms: inner.monitor.leader_and_age(ShardId::META).and_then(|(_, age_ms)| age_ms),
             nodes: nodes.filter_map(|node| Some((node.node, node.http?))).collect(),
             shards: records
                 .filter(|record| !record.slots.is_empty())
-                .map(|record| inner.monitor.route_to(record))
+                .map(|record| inner.monitor.shard_route(record))
                 .collect(),
         }
     }
 
     /// Returns the latest report of every node, by id.
-    pub fn facts(&self) -> Vec<NodeFacts> {
+    pub fn node_reports(&self) -> Vec<NodeReport> {
         self.inner.monitor.node_reports()
     }
 
     /// Returns what the nodes last reported of every shard, by id.
-    pub fn shards(&self) -> Vec<ShardFacts> {
+    pub fn shard_reports(&self) -> Vec<ShardReport> {
         self.inner.monitor.shard_reports()
     }
 
     /// Returns what is wrong in the cluster, without asking anyone.
-    pub fn conditions(&self) -> Conditions {
+    pub fn cluster_problems(&self) -> ClusterProblems {
         let monitor = &self.inner.monitor;
         let peers = monitor.ctx.transport().peers().into_iter();
-        let peers = peers.filter_map(|peer| Some((peer.node(), monitor.why_peer_unready(&peer)?)));
-        let own = monitor.unready().map(|why| (monitor.ctx.me(), why));
-        Conditions { unready: peers.chain(own).collect(), warnings: monitor.warnings() }
+        let peers = peers.filter_map(|peer| Some((peer.node_id(), monitor.why_peer_unready(&peer)?)));
+        let own = monitor.why_not_ready().map(|why| (monitor.ctx.node_id(), why));
+        ClusterProblems { unready: peers.chain(own).collect(), warnings: monitor.warnings() }
     }
 
     /// Tells the peers at which ports this node serves clients. Only the first call counts.
-    pub fn announce_ports(&self, ports: Ports) {
+    pub fn announce_ports(&self, ports: ClientPorts) {
         self.inner.monitor.ports.get_or_init(|| ports);
     }
 
-    /// Notes that an import runs.
-    pub fn begin_import(&self) -> ImportGuard {
+    pub fn begin_import(&self) -> RunningImportGuard {
         self.inner.monitor.begin_import()
     }
 
-    /// Returns this node's cache statistics.
-    pub fn cache_counts(&self) -> CacheCounts {
-        let mut sum = CacheCounts::default();
-        for shard in self.data_shards_here() {
-            let counts = shard.counts();
+    pub fn cache_stats(&self) -> NodeCacheStats {
+        let mut sum = NodeCacheStats::default();
+        for shard in self.local_data_shards() {
+            let counts = shard.stats();
             sum.hits += counts.hits;
             sum.misses += counts.misses;
-            if shard.leads() {
-                sum.keys += shard.content().state.keys();
+            if shard.is_leader() {
+                sum.keys += shard.content().state.key_count();
                 sum.bytes += shard.state_bytes();
                 sum.evicted += counts.evicted;
                 sum.expired += counts.expired;
@@ -105,34 +105,34 @@ impl Node {
 
     /// Returns the `count` top keys of the shards led here, highest first. Scans all keys, in
     /// steps.
-    pub async fn top_keys(&self, rank: Rank, count: usize) -> Vec<TopKey> {
+    pub async fn top_keys(&self, rank: KeyRanking, count: usize) -> Vec<RankedKey> {
         let mut top = BTreeSet::new();
-        for shard in self.data_shards_here().into_iter().filter(Shard::leads) {
+        for shard in self.local_data_shards().into_iter().filter(Shard::is_leader) {
             let mut from = Some(Vec::new());
             while let Some(key) = from {
-                from = shard.content().state.weigh(&key, KEYS_PER_STEP, |stored, bytes, uses| {
+                from = shard.content().state.visit_key_sizes(&key, KEYS_PER_STEP, |stored, bytes, uses| {
                     let weight = match rank {
-                        Rank::Bytes => (bytes, uses.into()),
-                        Rank::Uses => (uses.into(), bytes),
+                        KeyRanking::Bytes => (bytes, uses.into()),
+                        KeyRanking::Uses => (uses.into(), bytes),
                     };
-                    let last = top.first().map(|it: &TopKey| it.weight);
+                    let last = top.first().map(|it: &RankedKey| it.weight);
                     if top.len() < count || last < Some(weight) {
-                        top.insert(TopKey { weight, key: stored.to_key(), bytes, uses });
+                        top.insert(RankedKey { weight, key: stored.to_key(), bytes, uses });
                     }
                     if count < top.len() {
                         top.pop_first();
                     }
                 });
-                sleep(PAUSE).await;
+                sleep(SCAN_PAUSE).await;
             }
         }
         top.into_iter().rev().collect()
     }
 
     /// Returns how many keys the local replicas have evicted or expired since the start.
-    pub fn removed(&self) -> Removed {
-        let mut sum = Removed::default();
-        for counts in self.inner.replicas.all().iter().map(Shard::counts) {
+    pub fn removed_key_counts(&self) -> RemovedKeyCounts {
+        let mut sum = RemovedKeyCounts::default();
+        for counts in self.inner.replicas.all().iter().map(Shard::stats) {
             sum.evicted += counts.evicted;
             sum.expired += counts.expired;
         }
@@ -142,12 +142,12 @@ impl Node {
     /// Returns per namespace this node's reads, and the keys of the shards that it leads.
     pub fn namespace_counts(&self) -> BTreeMap<String, NamespaceCounts> {
         let mut sums = BTreeMap::<String, NamespaceCounts>::new();
-        for shard in self.data_shards_here() {
+        for shard in self.local_data_shards() {
             for (name, counts) in shard.namespace_counts() {
                 let sum = sums.entry(name).or_default();
                 sum.hits += counts.hits;
                 sum.misses += counts.misses;
-                if shard.leads() {
+                if shard.is_leader() {
                     sum.keys += counts.keys;
                     sum.bytes += counts.bytes;
                     sum.evicted += counts.evicted;
@@ -158,46 +158,45 @@ impl Node {
     }
 
     /// Returns how many keys here have a deadline, whoever leads their shards.
-    pub fn expiring_keys(&self) -> u64 {
-        self.inner.replicas.all().iter().map(|shard| shard.content().state.expiring_keys()).sum()
+    pub fn keys_with_ttl_count(&self) -> u64 {
+        self.inner.replicas.all().iter().map(|shard| shard.content().state.expiring_key_count()).sum()
     }
 
-    pub(crate) fn data_shards_here(&self) -> Vec<Shard> {
+    pub(crate) fn local_data_shards(&self) -> Vec<Shard> {
         let mut shards = self.inner.replicas.all();
         shards.retain(|shard| shard.group().shard != ShardId::META);
         shards
     }
 
-    /// Returns the bytes of each part of its memory that it counts.
-    pub fn memory_parts(&self) -> Vec<(&'static str, u64)> {
+    pub fn memory_usage_by_part(&self) -> Vec<(&'static str, u64)> {
         vec![
             ("data", self.inner.replicas.state_bytes()),
-            ("log", self.inner.ctx.directory.wal().counts().memory_bytes),
+            ("log", self.inner.ctx.directory.wal().stats().memory_bytes),
             ("events", self.inner.replicas.all().iter().map(Shard::history_bytes).sum()),
         ]
     }
 
     /// Returns the metrics in the OpenMetrics text format, without the closing `# EOF`.
-    pub fn metrics(&self) -> String {
+    pub fn render_metrics(&self) -> String {
         let mut registry = Registry::with_prefix("steadfast");
-        self.inner.monitor.register_log(&mut registry);
-        self.inner.monitor.register_shards(&mut registry);
-        self.inner.monitor.register_shard_counts(&mut registry);
+        self.inner.monitor.register_log_metrics(&mut registry);
+        self.inner.monitor.register_shard_metrics(&mut registry);
+        self.inner.monitor.register_shard_counters(&mut registry);
         self.inner.monitor.register_histograms(&mut registry);
-        self.register_namespaces(&mut registry);
+        self.register_namespace_metrics(&mut registry);
         let mut text = String::new();
         encode(&mut text, &registry).expect("a string takes what is written to it");
         text.trim_end().trim_end_matches("# EOF").to_owned()
     }
 
     /// Registers the metrics of namespaces, if there are any. Their names need no escaping.
-    fn register_namespaces(&self, registry: &mut Registry) {
-        if self.inner.ctx.table().meta().namespaces().list().is_empty() {
+    fn register_namespace_metrics(&self, registry: &mut Registry) {
+        if self.inner.ctx.routing_table().cluster_map().namespaces().list().is_empty() {
             return;
         }
-        let [hits, misses, evicted]: [Family<Labels, Counter>; 3] = Default::default();
-        let [keys, bytes]: [Family<Labels, Gauge>; 2] = Default::default();
-        for shard in self.data_shards_here() {
+        let [hits, misses, evicted]: [Family<LabelPair, Counter>; 3] = Default::default();
+        let [keys, bytes]: [Family<LabelPair, Gauge>; 2] = Default::default();
+        for shard in self.local_data_shards() {
             for (name, counts) in shard.namespace_counts() {
                 let labels = [("namespace", name), ("shard", shard.group().shard.0.to_string())];
                 hits.get_or_create(&labels).inc_by(counts.hits);
@@ -209,11 +208,7 @@ impl Node {
         }
         registry.register("namespace_read_hits", "Read hits on this replica", hits);
         registry.register("namespace_read_misses", "Read misses on this replica", misses);
-        registry.register(
-            "namespace_evicted_keys",
-            "Keys evicted since the namespace was created",
-            evicted,
-        );
+        registry.register("namespace_evicted_keys", "Keys evicted since the namespace was created", evicted);
         registry.register("namespace_keys", "Keys in this replica", keys);
         registry.register("namespace_bytes", "Data size in this replica", bytes);
     }

@@ -18,100 +18,95 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rand::RngExt as _;
-use steadfast_codec::types::{GroupId, Key, LogTime, NodeId, Release, Revision, ShardId, TtlMs};
-use steadfast_codec::{Decode, Encode, LIST32, Optional, layout};
-use steadfast_state::permissions::{Denied, Permission};
+use steadfast_codec::types::{GroupId, Key, LogTime, NodeId, ReleaseVersion, Revision, ShardId, TtlMs};
+use steadfast_codec::{Decode, Encode, LIST32, OptionFormat, layout};
+use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::node::api::{Collection, ItemPage, Kind, ResponseHeader};
-use crate::node::context::Context;
-use crate::node::replicas::Replicas;
+use crate::node::api::{Collection, CollectionItemPage, ResponseHeader, ValueType};
+use crate::node::context::NodeContext;
+use crate::node::replicas::LocalReplicas;
 use crate::service::Node;
 use crate::sys::runtime;
-use crate::transport::frame::{self, Reason, Refused};
-use crate::transport::link::NoAnswer;
+use crate::transport::frame::{self, PeerRefusalReason, PeerRequestRefusal};
+use crate::transport::link::PeerResponseError;
 
 const VERSION: u8 = 1;
-/// Most views at a node.
 const VIEWS_MAX: usize = 256;
 /// The collections of a node's views may take 1/N of `memory_max`. A single one may be larger.
-const VIEWS_MEMORY_PART: u64 = 2;
+const VIEWS_MEMORY_DIVISOR: u64 = 2;
 /// How long a view is kept without a read: longer than a client may stall a response.
-const IDLE_MAX: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval between checks for such views.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a replica may take to catch up before the next one is asked.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a node may take to open a view before the next one is asked.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause before a request is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Why a view was not opened or read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ViewError {
-    /// The caller may not read the key.
+pub enum CollectionViewError {
     #[error(transparent)]
-    Denied(#[from] Denied),
+    Denied(#[from] AccessDenied),
     /// No replica opened one, and the cluster has nodes of a release that cannot.
-    #[error("views need release {} on a node with a replica of the key", Release::V0_3)]
+    #[error("views need release {} on a node with a replica of the key", ReleaseVersion::V0_3)]
     OldRelease,
     /// The replicas have too many views. Others will close.
     #[error("too many large collections are being read")]
     Overloaded,
-    /// No replica answered in time, or the view is gone.
+    /// No replica responded in time, or the view is gone.
     #[error("{0}")]
     Unavailable(String),
 }
 
 /// A view of a collection. Dropping it frees the view.
 #[derive(Debug)]
-pub struct View {
+pub struct CollectionView {
     node: Node,
     key: Key,
     /// The node that keeps the view, and the group of its replica.
     holder: (NodeId, GroupId),
-    opened: Opened,
+    opened: OpenedViewInfo,
     /// The index of the next item. `None`: all were read.
     next: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Request {
+enum CollectionViewRequest {
     Open { key: Key, min_applied: Revision },
     Read { view: u64, start: u64 },
     Close { view: u64 },
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Opened {
+struct OpenedViewInfo {
     view: u64,
-    kind: Kind,
+    kind: ValueType,
     expires_in_ms: Option<u64>,
 }
 
-layout!(enum Request, "request for a view" {
+layout!(enum CollectionViewRequest, "request for a view" {
     1 => Open { key, min_applied },
     2 => Read { view, start },
     3 => Close { view },
 });
-layout!(struct Opened { view, kind, expires_in_ms });
-layout!(struct ItemPage { next, words: LIST32, ends: Optional(LIST32) });
+layout!(struct OpenedViewInfo { view, kind, expires_in_ms });
+layout!(struct CollectionItemPage { next, elements: LIST32, field_deadlines: OptionFormat(LIST32) });
 
-/// The views that a node keeps, for itself and for its peers.
-pub(crate) struct Views {
-    ctx: Arc<Context>,
-    replicas: Arc<Replicas>,
-    table: Arc<Mutex<Table>>,
+pub(crate) struct CollectionViewStore {
+    ctx: Arc<NodeContext>,
+    replicas: Arc<LocalReplicas>,
+    table: Arc<Mutex<CollectionViewTable>>,
 }
 
 #[derive(Default)]
-struct Table {
-    views: BTreeMap<u64, Kept>,
+struct CollectionViewTable {
+    views: BTreeMap<u64, StoredCollectionView>,
     has_sweeper: bool,
 }
 
-struct Kept {
+struct StoredCollectionView {
     collection: Collection,
     /// The shard's time as of the view.
     now: LogTime,
@@ -121,33 +116,33 @@ struct Kept {
 impl Node {
     /// Opens a view of a collection, no older than the read that `seen` describes. `None`: the key
     /// holds no collection any more.
-    pub async fn view(
+    pub async fn open_collection_view(
         &self,
         key: Key,
         seen: &ResponseHeader,
         deadline: Instant,
-    ) -> Result<Option<View>, ViewError> {
-        self.permit(|rights| rights.check(&Permission::DUMP, [key.as_bytes()]))?;
-        let request = Request::Open { key: key.clone(), min_applied: seen.applied };
+    ) -> Result<Option<CollectionView>, CollectionViewError> {
+        self.authorize(|rights| rights.check_access(&CommandPermission::DUMP, [key.as_bytes()]))?;
+        let request = CollectionViewRequest::Open { key: key.clone(), min_applied: seen.applied };
         loop {
-            let mut error = ViewError::Unavailable(format!("shard {} is unreachable", seen.shard));
-            for holder in self.holders(seen.shard, seen.node) {
-                match self.ask_holder(holder, &request, Instant::now() + OPEN_TIMEOUT).await {
+            let mut error = CollectionViewError::Unavailable(format!("shard {} is unreachable", seen.shard));
+            for holder in self.view_host_candidates(seen.shard, seen.node) {
+                match self.send_view_request(holder, &request, Instant::now() + OPEN_TIMEOUT).await {
                     Ok(opened) => {
                         let (node, next) = (self.clone(), Some(0));
-                        let opened: Option<Opened> = opened;
-                        return Ok(opened.map(|opened| View { node, key, holder, opened, next }));
+                        let opened: Option<OpenedViewInfo> = opened;
+                        return Ok(opened.map(|opened| CollectionView { node, key, holder, opened, next }));
                     }
-                    Err(refused) if refused.reason == Reason::Overloaded => {
-                        error = ViewError::Overloaded;
+                    Err(refused) if refused.reason == PeerRefusalReason::Overloaded => {
+                        error = CollectionViewError::Overloaded;
                     }
-                    Err(_) if error == ViewError::Overloaded => {}
-                    Err(refused) => error = ViewError::Unavailable(refused.text),
+                    Err(_) if error == CollectionViewError::Overloaded => {}
+                    Err(refused) => error = CollectionViewError::Unavailable(refused.text),
                 }
             }
-            let is_mixed = self.inner.ctx.table().meta().release() < Release::V0_3;
-            if is_mixed && error != ViewError::Overloaded {
-                return Err(ViewError::OldRelease);
+            let is_mixed = self.inner.ctx.routing_table().cluster_map().release() < ReleaseVersion::V0_3;
+            if is_mixed && error != CollectionViewError::Overloaded {
+                return Err(CollectionViewError::OldRelease);
             }
             if deadline <= Instant::now() {
                 return Err(error);
@@ -158,42 +153,39 @@ impl Node {
 
     /// Returns the nodes that may keep a view of a shard: this one first, then `current`, which is
     /// known to be up to date.
-    fn holders(&self, shard: ShardId, current: NodeId) -> Vec<(NodeId, GroupId)> {
-        let (ctx, table) = (&self.inner.ctx, self.inner.ctx.table());
-        let Some(record) = table.record(shard) else { return Vec::new() };
-        let mut nodes = ctx.other_nodes(&table.meta().replicas(shard));
-        nodes.retain(|node| {
-            ctx.transport().peer(*node).is_some_and(|it| super::kv::knows_paging(&it))
-        });
+    fn view_host_candidates(&self, shard: ShardId, current: NodeId) -> Vec<(NodeId, GroupId)> {
+        let (ctx, table) = (&self.inner.ctx, self.inner.ctx.routing_table());
+        let Some(record) = table.shard_record(shard) else { return Vec::new() };
+        let mut nodes = ctx.other_nodes(&table.cluster_map().replicas(shard));
+        nodes.retain(|node| ctx.transport().peer(*node).is_some_and(|it| super::kv::supports_cursor_frames(&it)));
         nodes.sort_by_key(|node| *node != current);
-        let here = self.inner.replicas.get(shard).map(|_| ctx.me());
+        let here = self.inner.replicas.get(shard).map(|_| ctx.node_id());
         here.into_iter().chain(nodes).map(|node| (node, record.group)).collect()
     }
 
-    /// Sends a request to a node, which may be this one. Silence is [`Reason::NotNow`].
-    async fn ask_holder<T: Decode>(
+    /// Sends a request to a node, possibly this one. No response is [`PeerRefusalReason::NotNow`].
+    async fn send_view_request<T: Decode>(
         &self,
         (node, group): (NodeId, GroupId),
-        request: &Request,
+        request: &CollectionViewRequest,
         deadline: Instant,
-    ) -> Result<T, Refused> {
-        if node == self.inner.ctx.me() {
-            return Ok(T::from_bytes(self.inner.views.serve(group, request.clone()).await?)?);
+    ) -> Result<T, PeerRequestRefusal> {
+        if node == self.inner.ctx.node_id() {
+            return Ok(T::from_bytes(self.inner.views.serve_request(group, request.clone()).await?)?);
         }
-        let silent = || Refused::new(Reason::NotNow, format!("{node} did not answer"));
+        let silent = || PeerRequestRefusal::new(PeerRefusalReason::NotNow, format!("{node} did not answer"));
         let peer = self.inner.ctx.transport().peer(node).ok_or_else(silent)?;
-        let waiting = peer.request(frame::Kind::View, group, (VERSION, request).to_bytes());
+        let waiting = peer.request(frame::PeerRequestKind::View, group, (VERSION, request).to_bytes());
         match timeout_at(deadline, waiting.map_err(|_not_sent| silent())?).await {
-            Ok(Ok(answer)) => Ok(T::from_bytes(answer)?),
-            Ok(Err(NoAnswer::Refused(refused))) => Err(refused),
-            Ok(Err(NoAnswer::Lost { .. })) | Err(_) => Err(silent()),
+            Ok(Ok(response)) => Ok(T::from_bytes(response)?),
+            Ok(Err(PeerResponseError::Refused(refused))) => Err(refused),
+            Ok(Err(PeerResponseError::Lost { .. })) | Err(_) => Err(silent()),
         }
     }
 }
 
-impl View {
-    /// Returns the type of the collection.
-    pub fn kind(&self) -> Kind {
+impl CollectionView {
+    pub fn kind(&self) -> ValueType {
         self.opened.kind
     }
 
@@ -203,21 +195,21 @@ impl View {
     }
 
     /// Returns the next items. `None`: there are no more.
-    pub async fn next(&mut self, deadline: Instant) -> Result<Option<ItemPage>, ViewError> {
+    pub async fn next_page(&mut self, deadline: Instant) -> Result<Option<CollectionItemPage>, CollectionViewError> {
         let Some(start) = self.next else { return Ok(None) };
-        self.node.permit(|rights| rights.check(&Permission::DUMP, [self.key.as_bytes()]))?;
-        let request = Request::Read { view: self.opened.view, start };
+        self.node.authorize(|rights| rights.check_access(&CommandPermission::DUMP, [self.key.as_bytes()]))?;
+        let request = CollectionViewRequest::Read { view: self.opened.view, start };
         loop {
-            match self.node.ask_holder::<ItemPage>(self.holder, &request, deadline).await {
+            match self.node.send_view_request::<CollectionItemPage>(self.holder, &request, deadline).await {
                 Ok(page) => {
                     self.next = page.next;
                     return Ok(Some(page));
                 }
                 Err(refused) => {
                     let is_transient =
-                        matches!(refused.reason, Reason::NotNow | Reason::Overloaded);
+                        matches!(refused.reason, PeerRefusalReason::NotNow | PeerRefusalReason::Overloaded);
                     if !is_transient || deadline <= Instant::now() {
-                        return Err(ViewError::Unavailable(refused.text));
+                        return Err(CollectionViewError::Unavailable(refused.text));
                     }
                     sleep(RETRY_PAUSE).await;
                 }
@@ -226,105 +218,106 @@ impl View {
     }
 }
 
-impl Drop for View {
+impl Drop for CollectionView {
     fn drop(&mut self) {
         let ((node, group), view, inner) = (self.holder, self.opened.view, &self.node.inner);
-        if node == inner.ctx.me() {
-            inner.views.close(view);
+        if node == inner.ctx.node_id() {
+            inner.views.close_view(view);
         } else if let Some(peer) = inner.ctx.transport().peer(node) {
             // If this does not arrive, the view expires.
-            let request = (VERSION, Request::Close { view }).to_bytes();
-            drop(peer.request(frame::Kind::View, group, request));
+            let request = (VERSION, CollectionViewRequest::Close { view }).to_bytes();
+            drop(peer.request(frame::PeerRequestKind::View, group, request));
         }
     }
 }
 
-impl Views {
-    pub(crate) fn new(ctx: Arc<Context>, replicas: Arc<Replicas>) -> Self {
+impl CollectionViewStore {
+    pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>) -> Self {
         Self { ctx, replicas, table: Arc::default() }
     }
 
-    /// Answers a peer.
-    pub(crate) async fn handle_view(&self, group: GroupId, body: Bytes) -> Result<Bytes, Refused> {
-        self.serve(group, Request::from_versioned(body, VERSION, "a request for a view")?).await
+    pub(crate) async fn handle_view_request(&self, group: GroupId, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
+        self.serve_request(group, CollectionViewRequest::from_versioned(body, VERSION, "a request for a view")?).await
     }
 
-    async fn serve(&self, group: GroupId, request: Request) -> Result<Bytes, Refused> {
+    async fn serve_request(&self, group: GroupId, request: CollectionViewRequest) -> Result<Bytes, PeerRequestRefusal> {
         match request {
-            Request::Open { key, min_applied } => {
-                Ok(self.open(group, &key, min_applied).await?.to_bytes())
+            CollectionViewRequest::Open { key, min_applied } => {
+                Ok(self.open_view(group, &key, min_applied).await?.to_bytes())
             }
-            Request::Read { view, start } => Ok(self.read(view, start)?.to_bytes()),
-            Request::Close { view } => {
-                self.close(view);
+            CollectionViewRequest::Read { view, start } => Ok(self.read_page(view, start)?.to_bytes()),
+            CollectionViewRequest::Close { view } => {
+                self.close_view(view);
                 Ok(Bytes::new())
             }
         }
     }
 
-    async fn open(
+    async fn open_view(
         &self,
         group: GroupId,
         key: &Key,
         min_applied: Revision,
-    ) -> Result<Option<Opened>, Refused> {
+    ) -> Result<Option<OpenedViewInfo>, PeerRequestRefusal> {
         let behind = || {
-            let text = format!("{} has no up-to-date replica of {group}", self.ctx.me());
-            Refused::new(Reason::NotNow, text)
+            let text = format!("{} has no up-to-date replica of {group}", self.ctx.node_id());
+            PeerRequestRefusal::new(PeerRefusalReason::NotNow, text)
         };
-        let shard = self.replicas.of_group(group).ok_or_else(behind)?;
-        let found = shard.collection(key, min_applied, Instant::now() + CATCH_UP_TIMEOUT).await;
+        let shard = self.replicas.get_by_group(group).ok_or_else(behind)?;
+        let found = shard.clone_collection(key, min_applied, Instant::now() + CATCH_UP_TIMEOUT).await;
         let Some((collection, now, expires_in)) = found.map_err(|_unread| behind())? else {
             return Ok(None);
         };
-        let mut table = lock(&self.table);
-        let bytes: u64 = table.views.values().map(|it| it.collection.counted_bytes()).sum();
+        let mut table = lock_table(&self.table);
+        let bytes: u64 = table.views.values().map(|it| it.collection.accounted_bytes()).sum();
         let bytes_max = self.ctx.config.settings.memory_bytes_max.unwrap_or(u64::MAX);
-        let fits = bytes + collection.counted_bytes() <= bytes_max / VIEWS_MEMORY_PART;
+        let fits = bytes + collection.accounted_bytes() <= bytes_max / VIEWS_MEMORY_DIVISOR;
         if VIEWS_MAX <= table.views.len() || !(fits || table.views.is_empty()) {
-            return Err(Refused::new(Reason::Overloaded, ViewError::Overloaded.to_string()));
+            return Err(PeerRequestRefusal::new(
+                PeerRefusalReason::Overloaded,
+                CollectionViewError::Overloaded.to_string(),
+            ));
         }
         // Random, so that a number from before a restart names no other view.
-        let (view, kind) = (runtime::random().random(), collection.kind());
-        table.views.insert(view, Kept { collection, now, used_at: Instant::now() });
+        let (view, kind) = (runtime::task_rng().random(), collection.kind());
+        table.views.insert(view, StoredCollectionView { collection, now, used_at: Instant::now() });
         if !std::mem::replace(&mut table.has_sweeper, true) {
-            self.ctx.tasks.add(runtime::spawn(sweep(Arc::downgrade(&self.table))));
+            self.ctx.tasks.add(runtime::spawn(sweep_idle_views(Arc::downgrade(&self.table))));
         }
-        Ok(Some(Opened { view, kind, expires_in_ms: expires_in.map(|ttl| ttl.0) }))
+        Ok(Some(OpenedViewInfo { view, kind, expires_in_ms: expires_in.map(|ttl| ttl.0) }))
     }
 
-    fn read(&self, view: u64, start: u64) -> Result<ItemPage, Refused> {
-        let kept = lock(&self.table).views.get_mut(&view).map(|kept| {
+    fn read_page(&self, view: u64, start: u64) -> Result<CollectionItemPage, PeerRequestRefusal> {
+        let kept = lock_table(&self.table).views.get_mut(&view).map(|kept| {
             kept.used_at = Instant::now();
             (kept.collection.clone(), kept.now)
         });
         let (collection, now) = kept.ok_or_else(|| {
-            let text = format!("{} has restarted, or the view was idle too long", self.ctx.me());
-            Refused::new(Reason::NoReplica, text)
+            let text = format!("{} has restarted, or the view was idle too long", self.ctx.node_id());
+            PeerRequestRefusal::new(PeerRefusalReason::NoReplica, text)
         })?;
-        Ok(ItemPage::of(&collection, start, now))
+        Ok(CollectionItemPage::from_collection(&collection, start, now))
     }
 
-    fn close(&self, view: u64) {
+    fn close_view(&self, view: u64) {
         // The collection is freed after the lock is released.
-        let closed = lock(&self.table).views.remove(&view);
+        let closed = lock_table(&self.table).views.remove(&view);
         drop(closed);
     }
 
-    /// Returns how many views there are.
     #[cfg(test)]
-    pub(crate) fn count(&self) -> usize {
-        lock(&self.table).views.len()
+    pub(crate) fn view_count(&self) -> usize {
+        lock_table(&self.table).views.len()
     }
 }
 
 /// Drops idle views, until there are none at all.
-async fn sweep(table: Weak<Mutex<Table>>) {
+async fn sweep_idle_views(table: Weak<Mutex<CollectionViewTable>>) {
     loop {
         sleep(SWEEP_INTERVAL).await;
         let Some(table) = table.upgrade() else { return };
-        let mut table = lock(&table);
-        table.views.retain(|_, kept| kept.used_at.elapsed() < IDLE_MAX);
+        let mut table = lock_table(&table);
+        table.views.retain(|_, kept| kept.used_at.elapsed() < IDLE_TIMEOUT);
         table.has_sweeper = !table.views.is_empty();
         if !table.has_sweeper {
             return;
@@ -332,6 +325,6 @@ async fn sweep(table: Weak<Mutex<Table>>) {
     }
 }
 
-fn lock(table: &Mutex<Table>) -> MutexGuard<'_, Table> {
+fn lock_table(table: &Mutex<CollectionViewTable>) -> MutexGuard<'_, CollectionViewTable> {
     table.lock().unwrap_or_else(PoisonError::into_inner)
 }

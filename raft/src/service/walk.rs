@@ -6,16 +6,15 @@
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::ShardId;
-use steadfast_state::permissions::Permission;
+use steadfast_state::permissions::CommandPermission;
 use tokio::time::{Instant, timeout_at};
 
-use crate::node::api::{Consistency, Listed, Refusal, RequestError, Route, Scan};
+use crate::node::api::{ForwardingMode, KeyScanRequest, ListedKey, ReadConsistency, RequestError, RequestRefusal};
 use crate::node::elapsed_ms;
 use crate::service::Node;
 
-/// An iteration over the keys with a prefix.
 #[derive(Clone, Debug)]
-pub struct Walk {
+pub struct KeyIterator {
     node: Node,
     /// The shards that it covers, ascending.
     pub(crate) shards: Vec<ShardId>,
@@ -30,15 +29,15 @@ pub struct Walk {
 
 impl Node {
     /// Starts to iterate over the keys with `prefix`: all, or without forwarding those led here.
-    pub async fn walk(&self, prefix: &[u8]) -> Result<Walk, RequestError> {
-        let prefixes = self.permitted_prefixes(&Permission::SCAN, prefix)?;
-        if self.route != Route::Proxy {
+    pub async fn iterate_keys(&self, prefix: &[u8]) -> Result<KeyIterator, RequestError> {
+        let prefixes = self.permitted_prefixes(&CommandPermission::SCAN, prefix)?;
+        if self.forwarding != ForwardingMode::Proxy {
             self.wait_for_leaders().await.map_err(RequestError::NotApplied)?;
         }
-        Ok(Walk {
+        Ok(KeyIterator {
             // A shard whose leader moves away during a page is still read.
-            node: self.via(Route::Proxy),
-            shards: self.asked_shards().map_err(RequestError::NotApplied)?,
+            node: self.with_forwarding(ForwardingMode::Proxy),
+            shards: self.shards_in_scope().map_err(RequestError::NotApplied)?,
             prefixes,
             shard_index: 0,
             prefix_index: 0,
@@ -47,7 +46,7 @@ impl Node {
     }
 
     /// Waits until each replica here knows its leader: during an election no node would list the shard.
-    async fn wait_for_leaders(&self) -> Result<(), Refusal> {
+    async fn wait_for_leaders(&self) -> Result<(), RequestRefusal> {
         let started = Instant::now();
         for shard in self.inner.replicas.data_shards()? {
             let Some(replica) = self.inner.replicas.get(shard) else { continue };
@@ -56,9 +55,9 @@ impl Node {
                 if leadership.leader.is_some() {
                     break;
                 }
-                let changed = replica.leadership_changed_from(&leadership);
+                let changed = replica.wait_leadership_change_from(&leadership);
                 if timeout_at(started + limits::READ_TIMEOUT_DEFAULT, changed).await.is_err() {
-                    return Err(Refusal::NoLeader { shard, waited_ms: elapsed_ms(started) });
+                    return Err(RequestRefusal::NoLeader { shard, waited_ms: elapsed_ms(started) });
                 }
             }
         }
@@ -66,7 +65,7 @@ impl Node {
     }
 }
 
-impl Walk {
+impl KeyIterator {
     /// Returns the shard and the key at which it resumes. `None`: it is complete.
     pub fn position(&self) -> Option<(ShardId, &Bytes)> {
         Some((*self.shards.get(self.shard_index)?, &self.from))
@@ -79,7 +78,7 @@ impl Walk {
 
     /// Returns up to `count` keys, and at most [`limits::PAGE_KEYS_MAX`]. A short or empty page is
     /// not the end. After an error the walk must not be used.
-    pub async fn next(&mut self, count: usize) -> Result<Vec<Listed>, RequestError> {
+    pub async fn next_keys(&mut self, count: usize) -> Result<Vec<ListedKey>, RequestError> {
         let (count, mut keys) = (count.clamp(1, limits::PAGE_KEYS_MAX), Vec::new());
         while let Some(&shard) = self.shards.get(self.shard_index) {
             let Some(prefix) = self.prefixes.get(self.prefix_index) else {
@@ -88,19 +87,19 @@ impl Walk {
             };
             // One key more, to resume at: clients often delete the keys that they were given.
             let asked = limits::PAGE_KEYS_MAX.min(count - keys.len() + 1);
-            let scan = Scan {
+            let scan = KeyScanRequest {
                 from: self.from.clone(),
                 prefix: prefix.clone(),
                 keys_max: u32::try_from(asked).expect("a page is small"),
                 bytes_max: u32::try_from(limits::SCAN_PAGE_BYTES_MAX).expect("a few MiB"),
-                values: false,
+                with_values: false,
             };
             let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
-            let scanned = self.node.scan_shard(shard, scan, Consistency::Linearizable, deadline);
+            let scanned = self.node.scan_shard(shard, scan, ReadConsistency::Linearizable, deadline);
             let page = scanned.await?.body;
             let is_full = page.keys.len() == asked;
             keys.extend(page.keys);
-            self.from = match page.upto {
+            self.from = match page.covered_up_to {
                 None if keys.len() <= count => {
                     self.prefix_index += 1;
                     continue;

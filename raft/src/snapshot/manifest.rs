@@ -21,57 +21,50 @@ use std::{fmt, io};
 use bytes::Bytes;
 use steadfast_codec::limits::CHUNK_BYTES;
 use steadfast_codec::types::{GroupId, LogPosition};
-use steadfast_codec::{Encode, Envelope, Source};
+use steadfast_codec::{ByteSource, Encode, FileEnvelope};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
-use super::{ReadFailure, SnapshotError, SnapshotReader};
+use super::{SnapshotError, SnapshotReadFailure, SnapshotReader};
 
 const VERSION: u16 = 1;
-const ENVELOPE: Envelope = Envelope { name: "manifest", magic: *b"sfsnapsh", version: VERSION };
+const ENVELOPE: FileEnvelope = FileEnvelope { name: "manifest", magic: *b"sfsnapsh", version: VERSION };
 
 /// Describes a snapshot. Written after all chunks, so its presence says that they are there.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Manifest {
-    /// The group whose state this is.
+pub struct SnapshotManifest {
     pub group: GroupId,
     /// The last entry that the state reflects.
     pub position: LogPosition,
     /// The membership in force there, as the shard layer encodes it.
     pub membership: Bytes,
-    /// How many chunks there are.
     pub chunks: u64,
-    /// How many bytes they hold.
     pub bytes: u64,
     /// xxh3-128 of the content stream: of all chunks, end to end.
     pub hash: u128,
 }
 
-/// Why bytes are not a valid manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ManifestError {
-    /// They are no manifest, or are truncated or altered.
+pub(crate) enum ManifestError {
+    /// The bytes are not a manifest, or are truncated or altered.
     #[error("the manifest is damaged")]
     Damaged,
-    /// They are a manifest that a newer version of this program wrote.
     #[error("the manifest has version {0}; this build supports up to {VERSION}: run a newer one")]
-    Version(u16),
+    NewerVersion(u16),
 }
 
-impl Manifest {
-    /// Returns the bytes of the manifest.
-    pub fn encode(&self) -> Bytes {
-        ENVELOPE.wrap(|out| {
+impl SnapshotManifest {
+    pub(crate) fn encode(&self) -> Bytes {
+        ENVELOPE.encode(|out| {
             (self.group, self.position, self.chunks, self.bytes, self.hash).put(out);
             out.extend_from_slice(&self.membership);
         })
     }
 
-    /// Reads what [`Manifest::encode`] returned.
-    pub fn decode(bytes: Bytes) -> Result<Self, ManifestError> {
+    pub(crate) fn decode(bytes: Bytes) -> Result<Self, ManifestError> {
         let damaged = |_why| ManifestError::Damaged;
-        let (version, mut body) = ENVELOPE.open(bytes).map_err(damaged)?;
+        let (version, mut body) = ENVELOPE.decode(bytes).map_err(damaged)?;
         if version != VERSION {
-            return Err(ManifestError::Version(version));
+            return Err(ManifestError::NewerVersion(version));
         }
         let (group, position, chunks, bytes, hash) = body.read().map_err(damaged)?;
         Ok(Self { group, position, membership: body, chunks, bytes, hash })
@@ -85,39 +78,34 @@ pub(super) const SEALED_BYTES_MAX: usize = SEAL_BYTES + CHUNK_BYTES;
 
 /// Counts and hashes the chunks of a content stream, in order.
 #[derive(Clone, Default)]
-pub struct Tally {
+pub struct SnapshotChunkHasher {
     chunks: u64,
     bytes: u64,
     hasher: Xxh3,
 }
 
-impl Tally {
-    /// Adds the next chunk.
-    pub fn add(&mut self, chunk: &[u8]) {
+impl SnapshotChunkHasher {
+    pub fn add_chunk(&mut self, chunk: &[u8]) {
         self.chunks += 1;
         self.bytes += chunk.len() as u64;
         self.hasher.update(chunk);
     }
 
-    /// Returns the number of chunks so far.
-    pub fn chunks(&self) -> u64 {
+    pub(crate) fn chunk_count(&self) -> u64 {
         self.chunks
     }
 
-    /// Returns the manifest of the chunks so far.
-    pub fn manifest(&self, group: GroupId, position: LogPosition, membership: Bytes) -> Manifest {
+    pub fn to_manifest(&self, group: GroupId, position: LogPosition, membership: Bytes) -> SnapshotManifest {
         let hash = self.hasher.digest128();
-        Manifest { group, position, membership, chunks: self.chunks, bytes: self.bytes, hash }
+        SnapshotManifest { group, position, membership, chunks: self.chunks, bytes: self.bytes, hash }
     }
 
-    /// Returns whether `manifest` describes the chunks so far.
-    pub fn matches(&self, manifest: &Manifest) -> bool {
-        (self.chunks, self.bytes, self.hasher.digest128())
-            == (manifest.chunks, manifest.bytes, manifest.hash)
+    pub(crate) fn matches(&self, manifest: &SnapshotManifest) -> bool {
+        (self.chunks, self.bytes, self.hasher.digest128()) == (manifest.chunks, manifest.bytes, manifest.hash)
     }
 }
 
-impl fmt::Debug for Tally {
+impl fmt::Debug for SnapshotChunkHasher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Tally({} chunks, {} bytes)", self.chunks, self.bytes)
     }
@@ -126,27 +114,26 @@ impl fmt::Debug for Tally {
 /// Reads all chunks in order, gives them to `each`, and checks the whole against the manifest.
 ///
 /// The chunks passed to `each` are valid only once this returns `Ok`: discard them otherwise.
-pub fn load<E: From<SnapshotError>>(
+pub(crate) fn read_all_chunks<E: From<SnapshotError>>(
     reader: &mut dyn SnapshotReader,
     mut each: impl FnMut(Bytes) -> Result<(), E>,
 ) -> Result<(), E> {
-    let mut tally = Tally::default();
+    let mut tally = SnapshotChunkHasher::default();
     while tally.chunks < reader.manifest().chunks {
-        let chunk = reader.chunk(tally.chunks)?;
-        tally.add(&chunk);
+        let chunk = reader.read_chunk(tally.chunks)?;
+        tally.add_chunk(&chunk);
         each(chunk)?;
     }
     let manifest = reader.manifest();
     if !tally.matches(manifest) {
-        let failure = ReadFailure::Damaged("the chunks do not match the manifest".to_owned());
-        return Err(failure.of(manifest.group, manifest.position).into());
+        let failure = SnapshotReadFailure::Damaged("the chunks do not match the manifest".to_owned());
+        return Err(failure.into_snapshot_error(manifest.group, manifest.position).into());
     }
     Ok(())
 }
 
-/// Reads everything, and checks all of it.
-pub fn verify(reader: &mut dyn SnapshotReader) -> Result<(), SnapshotError> {
-    load(reader, |_| Ok(()))
+pub fn verify_snapshot(reader: &mut dyn SnapshotReader) -> Result<(), SnapshotError> {
+    read_all_chunks(reader, |_| Ok(()))
 }
 
 /// Returns `chunk` with a hash that is valid only for this chunk number.
@@ -159,18 +146,17 @@ pub(super) fn seal_chunk(number: u64, chunk: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the chunk that was sealed under this number.
-pub(super) fn open_chunk(number: u64, mut sealed: Bytes) -> Result<Bytes, ReadFailure> {
+pub(super) fn unseal_chunk(number: u64, mut sealed: Bytes) -> Result<Bytes, SnapshotReadFailure> {
     let hash = sealed.read();
     if hash != Ok(xxh3_64_with_seed(&sealed, number)) || CHUNK_BYTES < sealed.len() {
-        return Err(ReadFailure::Damaged(format!("chunk {number} does not match its hash")));
+        return Err(SnapshotReadFailure::Damaged(format!("chunk {number} does not match its hash")));
     }
     Ok(sealed)
 }
 
-/// Checks what is about to be published.
 pub(super) fn check_publishable(
-    tally: &Tally,
-    manifest: &Manifest,
+    tally: &SnapshotChunkHasher,
+    manifest: &SnapshotManifest,
     group: GroupId,
     position: LogPosition,
 ) -> io::Result<()> {
@@ -184,18 +170,18 @@ pub(super) fn check_publishable(
 }
 
 /// Reads the manifest of the snapshot that was found at this place.
-pub(super) fn open_manifest(
+pub(super) fn decode_and_check_manifest(
     bytes: Bytes,
     group: GroupId,
     position: LogPosition,
-) -> Result<Manifest, ReadFailure> {
-    let manifest = Manifest::decode(bytes).map_err(|error| match error {
-        ManifestError::Damaged => ReadFailure::Damaged(error.to_string()),
-        ManifestError::Version(_) => io::Error::new(io::ErrorKind::Unsupported, error).into(),
+) -> Result<SnapshotManifest, SnapshotReadFailure> {
+    let manifest = SnapshotManifest::decode(bytes).map_err(|error| match error {
+        ManifestError::Damaged => SnapshotReadFailure::Damaged(error.to_string()),
+        ManifestError::NewerVersion(_) => io::Error::new(io::ErrorKind::Unsupported, error).into(),
     })?;
     if (manifest.group, manifest.position) != (group, position) {
         let what = format!("it says it is of {} at {}", manifest.group, manifest.position);
-        return Err(ReadFailure::Damaged(what));
+        return Err(SnapshotReadFailure::Damaged(what));
     }
     Ok(manifest)
 }

@@ -19,7 +19,7 @@
 //! 3. [`SnapshotError::Damaged`] means that the bytes were read and are not those that were written. A disk error or an
 //!    unknown format is [`SnapshotError::Io`]: it never leads to a removal.
 //!
-//! [`SledSnapshots`] keeps each snapshot as a sled database of its own; [`PlainSnapshots`] as plain
+//! [`SledSnapshotStore`] keeps each snapshot as a sled database of its own; [`PlainSnapshotStore`] as plain
 //! files on the [`crate::sys::disk::Disk`] seam, for simulations, where sled cannot run. Both share the
 //! directory layout above, the checksummed chunks and the manifest.
 
@@ -33,73 +33,58 @@ pub mod manifest;
 pub mod plain;
 pub mod sled;
 
-pub use self::manifest::{Manifest, Tally, load, verify};
-pub use self::plain::PlainSnapshots;
-pub use self::sled::SledSnapshots;
-pub use crate::sys::disk::Thread;
+pub(crate) use self::manifest::read_all_chunks;
+pub use self::manifest::{SnapshotChunkHasher, SnapshotManifest, verify_snapshot};
+pub use self::plain::PlainSnapshotStore;
+pub use self::sled::SledSnapshotStore;
+pub use crate::sys::disk::DiskThread;
 
-/// Keeps the snapshots of all shards of a node.
-pub trait Snapshots: fmt::Debug + Send + Sync + 'static {
+pub trait SnapshotStore: fmt::Debug + Send + Sync + 'static {
     /// Returns the thread for the calls below, and for those of writers and readers.
-    fn thread(&self) -> Thread;
+    fn blocking_thread(&self) -> DiskThread;
     /// Removes what a crash left half written, in all groups. It would also remove snapshots being written or read, so
     /// call it at startup, before either.
-    fn clean(&self) -> io::Result<()>;
+    fn remove_unpublished(&self) -> io::Result<()>;
     /// Returns the positions of the published snapshots of `group`, newest first.
     fn list(&self, group: GroupId) -> io::Result<Vec<LogPosition>>;
     /// Starts to write the snapshot of `group` as of `position`, over any debris of an earlier try.
     /// Fails with [`io::ErrorKind::AlreadyExists`] if that one is published: remove it first. A
     /// position has one writer at a time.
-    fn write(&self, group: GroupId, position: LogPosition) -> io::Result<Box<dyn SnapshotWriter>>;
+    fn create_writer(&self, group: GroupId, position: LogPosition) -> io::Result<Box<dyn SnapshotWriter>>;
     /// Opens a published snapshot, with its manifest. Fails with [`io::ErrorKind::NotFound`] if
     /// it is not published.
-    fn read(
-        &self,
-        group: GroupId,
-        position: LogPosition,
-    ) -> Result<Box<dyn SnapshotReader>, SnapshotError>;
+    fn open_reader(&self, group: GroupId, position: LogPosition) -> Result<Box<dyn SnapshotReader>, SnapshotError>;
     /// Removes a snapshot, published or not. A missing one is no error.
     fn remove(&self, group: GroupId, position: LogPosition) -> io::Result<()>;
     /// Returns how many bytes of disk it takes to read the largest published one, if reading takes any.
-    fn reading_bytes(&self) -> io::Result<Option<u64>> {
+    fn read_scratch_bytes(&self) -> io::Result<Option<u64>> {
         Ok(None)
     }
 }
 
-/// Writes the chunks of one snapshot.
 pub trait SnapshotWriter: Send {
     /// Adds the next chunk, of at most [`steadfast_codec::limits::CHUNK_BYTES`].
-    fn chunk(&mut self, bytes: &[u8]) -> io::Result<()>;
+    fn write_chunk(&mut self, bytes: &[u8]) -> io::Result<()>;
     /// Makes all chunks and then the manifest durable, and the snapshot visible. Returns only once both are. Fails with
     /// [`io::ErrorKind::InvalidData`] if the chunks are not those that the manifest describes. After an error the
     /// snapshot may be listed, and is complete then, but a power cut may still lose it: do not rely on it before the
     /// next start.
     ///
     /// Returns whether all of it was also read back and verified.
-    fn publish(self: Box<Self>, manifest: &Manifest) -> io::Result<bool>;
+    fn publish(self: Box<Self>, manifest: &SnapshotManifest) -> io::Result<bool>;
 }
 
-/// Reads the chunks of one snapshot.
 pub trait SnapshotReader: Send {
-    /// Returns the manifest.
-    fn manifest(&self) -> &Manifest;
+    fn manifest(&self) -> &SnapshotManifest;
     /// Returns chunk `number`, counting from 0, whose hash was checked.
-    fn chunk(&mut self, number: u64) -> Result<Bytes, SnapshotError>;
+    fn read_chunk(&mut self, number: u64) -> Result<Bytes, SnapshotError>;
 }
 
-/// Why a snapshot cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// Its bytes are not those that were written. Another snapshot may serve.
     #[error("the snapshot of {group} at {position} is damaged: {what}")]
-    Damaged {
-        /// Whose it is.
-        group: GroupId,
-        /// Which one.
-        position: LogPosition,
-        /// What does not match.
-        what: String,
-    },
+    Damaged { group: GroupId, position: LogPosition, what: String },
     /// An I/O error. Nothing is known of the snapshot, so nothing may be deleted.
     #[error("the snapshots cannot be read: {0}")]
     Io(#[from] io::Error),
@@ -107,15 +92,15 @@ pub enum SnapshotError {
 
 /// A read failure that is not yet attributed to a snapshot.
 #[derive(Debug)]
-enum ReadFailure {
+enum SnapshotReadFailure {
     /// The bytes were read and are not those that were written; this is what does not match.
     Damaged(String),
     /// The bytes were not read, or not understood.
     Io(io::Error),
 }
 
-impl ReadFailure {
-    fn of(self, group: GroupId, position: LogPosition) -> SnapshotError {
+impl SnapshotReadFailure {
+    fn into_snapshot_error(self, group: GroupId, position: LogPosition) -> SnapshotError {
         match self {
             Self::Damaged(what) => SnapshotError::Damaged { group, position, what },
             Self::Io(error) => SnapshotError::Io(error),
@@ -132,7 +117,7 @@ impl From<SnapshotError> for io::Error {
     }
 }
 
-impl From<io::Error> for ReadFailure {
+impl From<io::Error> for SnapshotReadFailure {
     fn from(error: io::Error) -> Self {
         Self::Io(error)
     }

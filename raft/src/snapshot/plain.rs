@@ -12,121 +12,115 @@ use bytes::Bytes;
 use steadfast_codec::limits::FRAME_BYTES_MAX;
 use steadfast_codec::types::{GroupId, LogPosition};
 
-use super::folder::{SnapshotFolder, read_file};
-use super::manifest::{SEALED_BYTES_MAX, check_publishable, open_chunk, open_manifest, seal_chunk};
-use super::{Manifest, SnapshotError, SnapshotReader, SnapshotWriter, Snapshots, Tally, Thread};
+use super::folder::{SnapshotDirectory, read_snapshot_file};
+use super::manifest::{SEALED_BYTES_MAX, check_publishable, decode_and_check_manifest, seal_chunk, unseal_chunk};
+use super::{
+    DiskThread, SnapshotChunkHasher, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore, SnapshotWriter,
+};
 use crate::sys::disk::Disk;
 
-/// The name of the manifest's file.
-const MANIFEST: &str = "manifest";
+const MANIFEST_FILE: &str = "manifest";
 /// Most bytes of a manifest: it travels in one frame.
 const MANIFEST_BYTES_MAX: usize = FRAME_BYTES_MAX;
 
-/// Keeps snapshots as plain files.
 #[derive(Debug)]
-pub struct PlainSnapshots {
-    shelf: SnapshotFolder,
+pub struct PlainSnapshotStore {
+    directory: SnapshotDirectory,
 }
 
-impl PlainSnapshots {
+impl PlainSnapshotStore {
     /// Opens the snapshots below `root`, creating it if need be.
     pub fn open(disk: Arc<dyn Disk>, root: &Path) -> io::Result<Self> {
-        Ok(Self { shelf: SnapshotFolder::open(disk, root)? })
+        Ok(Self { directory: SnapshotDirectory::open(disk, root)? })
     }
 }
 
-impl Snapshots for PlainSnapshots {
-    fn thread(&self) -> Thread {
-        Thread::Runtime
+impl SnapshotStore for PlainSnapshotStore {
+    fn blocking_thread(&self) -> DiskThread {
+        DiskThread::Runtime
     }
 
-    fn clean(&self) -> io::Result<()> {
-        self.shelf.clean()
+    fn remove_unpublished(&self) -> io::Result<()> {
+        self.directory.remove_unpublished()
     }
 
     fn list(&self, group: GroupId) -> io::Result<Vec<LogPosition>> {
-        self.shelf.list(group)
+        self.directory.list(group)
     }
 
-    fn write(&self, group: GroupId, position: LogPosition) -> io::Result<Box<dyn SnapshotWriter>> {
-        let place = self.shelf.begin(group, position)?;
-        let (shelf, tally) = (self.shelf.clone(), Tally::default());
-        Ok(Box::new(PlainWriter { shelf, place, group, position, tally }))
+    fn create_writer(&self, group: GroupId, position: LogPosition) -> io::Result<Box<dyn SnapshotWriter>> {
+        let path = self.directory.create_unpublished_dir(group, position)?;
+        let (directory, tally) = (self.directory.clone(), SnapshotChunkHasher::default());
+        Ok(Box::new(PlainSnapshotWriter { directory, path, group, position, tally }))
     }
 
-    fn read(
-        &self,
-        group: GroupId,
-        position: LogPosition,
-    ) -> Result<Box<dyn SnapshotReader>, SnapshotError> {
-        let place = self.shelf.find(group, position)?;
-        let manifest = read_file(self.shelf.disk(), &place.join(MANIFEST), MANIFEST_BYTES_MAX)
-            .and_then(|bytes| open_manifest(bytes, group, position))
-            .map_err(|failure| failure.of(group, position))?;
-        Ok(Box::new(PlainReader { shelf: self.shelf.clone(), place, manifest }))
+    fn open_reader(&self, group: GroupId, position: LogPosition) -> Result<Box<dyn SnapshotReader>, SnapshotError> {
+        let path = self.directory.find_published(group, position)?;
+        let manifest = read_snapshot_file(self.directory.disk(), &path.join(MANIFEST_FILE), MANIFEST_BYTES_MAX)
+            .and_then(|bytes| decode_and_check_manifest(bytes, group, position))
+            .map_err(|failure| failure.into_snapshot_error(group, position))?;
+        Ok(Box::new(PlainSnapshotReader { directory: self.directory.clone(), path, manifest }))
     }
 
     fn remove(&self, group: GroupId, position: LogPosition) -> io::Result<()> {
-        self.shelf.remove(group, position)
+        self.directory.remove(group, position)
     }
 }
 
-/// Writes one snapshot.
 #[derive(Debug)]
-struct PlainWriter {
-    shelf: SnapshotFolder,
-    place: PathBuf,
+struct PlainSnapshotWriter {
+    directory: SnapshotDirectory,
+    path: PathBuf,
     group: GroupId,
     position: LogPosition,
-    tally: Tally,
+    tally: SnapshotChunkHasher,
 }
 
-impl PlainWriter {
+impl PlainSnapshotWriter {
     fn write_file(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        let file = self.shelf.disk().create(&self.place.join(name))?;
+        let file = self.directory.disk().create(&self.path.join(name))?;
         file.write_at(bytes, 0)?;
         file.sync_all()
     }
 }
 
-impl SnapshotWriter for PlainWriter {
-    fn chunk(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let number = self.tally.chunks();
-        self.write_file(&chunk_name(number), &seal_chunk(number, bytes))?;
-        self.tally.add(bytes);
+impl SnapshotWriter for PlainSnapshotWriter {
+    fn write_chunk(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let number = self.tally.chunk_count();
+        self.write_file(&chunk_file_name(number), &seal_chunk(number, bytes))?;
+        self.tally.add_chunk(bytes);
         Ok(())
     }
 
-    fn publish(self: Box<Self>, manifest: &Manifest) -> io::Result<bool> {
+    fn publish(self: Box<Self>, manifest: &SnapshotManifest) -> io::Result<bool> {
         check_publishable(&self.tally, manifest, self.group, self.position)?;
-        self.write_file(MANIFEST, &manifest.encode())?;
-        self.shelf.disk().sync_dir(&self.place)?;
-        self.shelf.publish(self.group, self.position)?;
+        self.write_file(MANIFEST_FILE, &manifest.encode())?;
+        self.directory.disk().sync_dir(&self.path)?;
+        self.directory.publish(self.group, self.position)?;
         Ok(false)
     }
 }
 
-/// Reads one snapshot.
 #[derive(Debug)]
-struct PlainReader {
-    shelf: SnapshotFolder,
-    place: PathBuf,
-    manifest: Manifest,
+struct PlainSnapshotReader {
+    directory: SnapshotDirectory,
+    path: PathBuf,
+    manifest: SnapshotManifest,
 }
 
-impl SnapshotReader for PlainReader {
-    fn manifest(&self) -> &Manifest {
+impl SnapshotReader for PlainSnapshotReader {
+    fn manifest(&self) -> &SnapshotManifest {
         &self.manifest
     }
 
-    fn chunk(&mut self, number: u64) -> Result<Bytes, SnapshotError> {
-        let path = self.place.join(chunk_name(number));
-        read_file(self.shelf.disk(), &path, SEALED_BYTES_MAX)
-            .and_then(|sealed| open_chunk(number, sealed))
-            .map_err(|failure| failure.of(self.manifest.group, self.manifest.position))
+    fn read_chunk(&mut self, number: u64) -> Result<Bytes, SnapshotError> {
+        let path = self.path.join(chunk_file_name(number));
+        read_snapshot_file(self.directory.disk(), &path, SEALED_BYTES_MAX)
+            .and_then(|sealed| unseal_chunk(number, sealed))
+            .map_err(|failure| failure.into_snapshot_error(self.manifest.group, self.manifest.position))
     }
 }
 
-fn chunk_name(number: u64) -> String {
+fn chunk_file_name(number: u64) -> String {
     format!("{number:016x}")
 }

@@ -3,7 +3,7 @@
 //! | clock     | counts during suspend | can be set | used for                                  |
 //! |-----------|-----------------------|------------|-------------------------------------------|
 //! | wall      | yes                   | yes        | samples for log time; deadlines in exports |
-//! | boottime  | yes                   | no         | how long ago something was seen (D5, D6)  |
+//! | boottime  | yes                   | no         | how long ago something was seen (decisions 5 and 13)  |
 //! | monotonic | no                    | no         | with boottime: has the machine slept?     |
 //!
 //! Deadlines and timers are tokio's, which simulations pause.
@@ -11,7 +11,6 @@
 use std::fmt;
 use std::time::Duration;
 
-/// Reads the clocks of a node.
 pub trait Clock: fmt::Debug + Send + Sync + 'static {
     /// Returns the wall clock, in Unix milliseconds.
     fn wall_ms(&self) -> u64;
@@ -21,7 +20,6 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
     fn monotonic(&self) -> Duration;
 }
 
-/// The clocks of this machine.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
@@ -34,41 +32,39 @@ impl Clock for SystemClock {
     }
 
     fn boottime(&self) -> Duration {
-        read(rustix::time::ClockId::Boottime)
+        read_clock(rustix::time::ClockId::Boottime)
     }
 
     fn monotonic(&self) -> Duration {
-        read(rustix::time::ClockId::Monotonic)
+        read_clock(rustix::time::ClockId::Monotonic)
     }
 }
 
-fn read(clock: rustix::time::ClockId) -> Duration {
+fn read_clock(clock: rustix::time::ClockId) -> Duration {
     Duration::try_from(rustix::time::clock_gettime(clock)).unwrap_or_default()
 }
 
-/// Clocks that follow tokio's, so that a test that pauses time pauses them too.
-///
-/// The wall clock is off by `skew_ms` and may run at another rate, as those of real machines do.
-/// [`SimClock::sleep`] lets the machine seem to have been suspended.
+/// Clocks that follow tokio's, so that a test that pauses time pauses them too. The wall clock is off by `skew_ms` and
+/// may run at another rate, as those of real machines do.
 #[derive(Debug)]
 pub struct SimClock {
     origin: tokio::time::Instant,
     origin_wall_ms: u64,
     /// Milliseconds that the wall clock is ahead.
     pub skew_ms: std::sync::atomic::AtomicI64,
-    slept_ms: std::sync::atomic::AtomicU64,
+    suspended_ms: std::sync::atomic::AtomicU64,
 }
 
 impl SimClock {
     /// Returns clocks that start now, at this wall time. Call it inside the runtime.
     pub fn new(origin_wall_ms: u64) -> Self {
         let origin = tokio::time::Instant::now();
-        Self { origin, origin_wall_ms, skew_ms: 0.into(), slept_ms: 0.into() }
+        Self { origin, origin_wall_ms, skew_ms: 0.into(), suspended_ms: 0.into() }
     }
 
-    /// Simulates a suspend of this length: timers stand still, but the boottime advances.
-    pub fn sleep(&self, ms: u64) {
-        self.slept_ms.fetch_add(ms, std::sync::atomic::Ordering::Relaxed);
+    /// Timers stand still, but the boottime advances.
+    pub fn simulate_suspend(&self, ms: u64) {
+        self.suspended_ms.fetch_add(ms, std::sync::atomic::Ordering::Relaxed);
     }
 }
 
@@ -80,7 +76,7 @@ impl Clock for SimClock {
     }
 
     fn boottime(&self) -> Duration {
-        let slept_ms = self.slept_ms.load(std::sync::atomic::Ordering::Relaxed);
+        let slept_ms = self.suspended_ms.load(std::sync::atomic::Ordering::Relaxed);
         self.origin.elapsed() + Duration::from_millis(slept_ms)
     }
 
@@ -94,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_machine_has_all_three_clocks() {
+    fn system_clock_provides_wall_boot_and_monotonic_time() {
         let clock = SystemClock;
         assert!(clock.wall_ms() > 1_700_000_000_000);
         let monotonic = clock.monotonic();

@@ -1,78 +1,78 @@
 //! Bootstrap: refusals, concurrent calls, interruptions, and addresses that are wrong or change.
 
-use steadfast_codec::types::{ReplicaId, Term, Vote};
+use steadfast_codec::types::{LeaderTerm, ReplicaId, Vote};
 
 use super::*;
-use crate::transport::bootstrap::Release;
+use crate::transport::bootstrap::ReleaseClaimRequest;
 
-fn release(cluster: u128) -> Bytes {
-    Release { cluster: ClusterId(cluster) }.encode()
+fn release_request_body(cluster: u128) -> Bytes {
+    ReleaseClaimRequest { cluster: ClusterId(cluster) }.encode()
 }
 
-impl Host {
+impl SimHost {
     fn is_claimed(&self) -> bool {
         self.node.status().member.is_some()
     }
 }
 
 #[test]
-fn a_node_by_itself_is_its_own_majority() {
+fn single_node_cluster_is_its_own_majority() {
     with_hosts(1, |hosts, _fabric| async move {
-        founded(&hosts).await;
+        bootstrap_one_shard(&hosts).await;
         sleep(PATIENCE).await;
-        assert_eq!(hosts[0].node.unready(), None, "also when nobody has written for long");
+        assert_eq!(hosts[0].node.why_not_ready(), None, "also when nobody has written for long");
         hosts[0].put(1).await.expect("it needs nobody else");
-        let table = hosts[0].node.inner.ctx.table();
-        assert_eq!(table.meta().release(), own_release(), "every node runs it");
+        let table = hosts[0].node.inner.ctx.routing_table();
+        assert_eq!(table.cluster_map().release(), build_release(), "every node runs it");
     });
 }
 
 #[test]
-fn a_refusal_releases_what_an_earlier_call_had_claimed() {
+fn refused_bootstrap_releases_claims_of_an_earlier_call() {
     with_hosts(4, |hosts, _fabric| async move {
-        hosts[1].take(&claim(9, 1, &[1, 7, 8])).await;
+        hosts[1].accept_claim(&claim_for_host(9, 1, &[1, 7, 8])).await;
         for host in [0, 2, 3] {
-            hosts[host].take(&claim(7, host, &[0, 1, 2, 3])).await;
+            hosts[host].accept_claim(&claim_for_host(7, host, &[0, 1, 2, 3])).await;
         }
         // Host 1 comes before hosts 2 and 3, which this call does not come to.
-        let refused = hosts[0].init(&[0, 1, 2, 3]).await.expect_err("host 1 is another's");
-        assert!(matches!(refused, InitError::Conflict(_)), "{refused}");
+        let refused = hosts[0].bootstrap(&[0, 1, 2, 3]).await.expect_err("host 1 is another's");
+        assert!(matches!(refused, BootstrapError::Conflict(_)), "{refused}");
         for host in [0, 2, 3] {
             assert!(!hosts[host].is_claimed(), "host {host}");
         }
-        hosts[0].init(&[0, 2, 3]).await.expect("all are free");
+        hosts[0].bootstrap(&[0, 2, 3]).await.expect("all are free");
     });
 }
 
 #[test]
-fn a_founder_keeps_its_claim_while_another_may_hold_one() {
+fn coordinator_keeps_its_claim_while_another_node_may_hold_one() {
     with_hosts(4, |hosts, fabric| async move {
-        hosts[1].take(&claim(9, 1, &[1, 7, 8])).await;
+        hosts[1].accept_claim(&claim_for_host(9, 1, &[1, 7, 8])).await;
         for host in [0, 2, 3] {
-            hosts[host].take(&claim(7, host, &[0, 1, 2, 3])).await;
+            hosts[host].accept_claim(&claim_for_host(7, host, &[0, 1, 2, 3])).await;
         }
         fabric.partition("m0", "m3");
-        let error = hosts[0].init(&[0, 1, 2, 3]).await.expect_err("host 1 is another's");
+        let error = hosts[0].bootstrap(&[0, 1, 2, 3]).await.expect_err("host 1 is another's");
         assert!(error.to_string().contains("not every claim could be released"), "{error}");
         assert!(hosts[0].is_claimed() && hosts[3].is_claimed());
         fabric.heal_all();
-        let refused = hosts[0].init(&[0, 1, 2, 3]).await.expect_err("host 1 is another's");
-        assert!(matches!(refused, InitError::Conflict(_)), "{refused}");
+        let refused = hosts[0].bootstrap(&[0, 1, 2, 3]).await.expect_err("host 1 is another's");
+        assert!(matches!(refused, BootstrapError::Conflict(_)), "{refused}");
         assert!(!hosts[0].is_claimed() && !hosts[3].is_claimed());
     });
 }
 
 #[test]
-fn a_node_that_is_claimed_and_cannot_join_is_not_taken_for_free() {
+fn claimed_node_that_cannot_join_is_not_reported_free() {
     with_hosts(2, |mut hosts, fabric| async move {
         let unreadable = Some((ShardId::META, io::ErrorKind::Other));
-        hosts.push(start_new(&fabric, 2, Oddity { unreadable, ..Oddity::default() }).await);
-        let error = hosts[0].init(&[0, 1, 2]).await.expect_err("host 2 cannot join");
-        assert!(matches!(error, InitError::Unavailable(_)), "{error}");
+        hosts.push(start_fresh_host(&fabric, 2, SimHostOptions { unreadable, ..SimHostOptions::default() }).await);
+        let error = hosts[0].bootstrap(&[0, 1, 2]).await.expect_err("host 2 cannot join");
+        assert!(matches!(error, BootstrapError::Unavailable(_)), "{error}");
         assert!(error.to_string().contains("the disk does not answer"), "{error}");
-        assert!(hosts.iter().all(Host::is_claimed), "nobody forgets");
+        assert!(hosts.iter().all(SimHost::is_claimed), "nobody forgets");
         hosts[2].unreadable.lock().expect("nobody panics").take();
-        hosts[0].init(&[0, 1, 2]).await.expect("the same call goes on");
+        hosts[0].bootstrap(&[0, 1, 2]).await.expect("the same call goes on");
     });
 }
 
@@ -81,118 +81,118 @@ fn claimed_node_is_not_free_after_its_disk_failed() {
     with_hosts(1, |hosts, _fabric| async move {
         let inner = &hosts[0].node.inner;
         hosts[0].disk.fail_next_sync();
-        let claimed = inner.bootstrap.handle_claim(claim(7, 0, &[0, 1, 2]).encode()).await;
-        assert_eq!(claimed.expect_err("nobody knows").reason, Reason::NotNow);
-        assert!(hosts[0].has_failed().await.is_some());
+        let claimed = inner.bootstrap.handle_claim(claim_for_host(7, 0, &[0, 1, 2]).encode()).await;
+        assert_eq!(claimed.expect_err("nobody knows").reason, PeerRefusalReason::NotNow);
+        assert!(hosts[0].failure_reason().await.is_some());
         for cluster in [7, 8] {
-            let released = inner.bootstrap.handle_release(release(cluster)).await;
-            assert_eq!(released.expect_err("nobody knows").reason, Reason::NotNow);
+            let released = inner.bootstrap.handle_release(release_request_body(cluster)).await;
+            assert_eq!(released.expect_err("nobody knows").reason, PeerRefusalReason::NotNow);
         }
-        let error = hosts[0].init(&[0, 1, 2]).await.expect_err("its disk failed");
-        assert!(matches!(error, InitError::Unavailable(_)), "{error}");
+        let error = hosts[0].bootstrap(&[0, 1, 2]).await.expect_err("its disk failed");
+        assert!(matches!(error, BootstrapError::Unavailable(_)), "{error}");
     });
 }
 
 #[test]
-fn nobody_joins_without_a_claim() {
+fn node_does_not_join_without_a_claim() {
     with_hosts(1, |hosts, _fabric| async move {
-        let error = hosts[0].node.inner.membership.join().await.expect_err("it was never claimed");
+        let error = hosts[0].node.inner.membership.join_cluster().await.expect_err("it was never claimed");
         assert!(error.contains("no longer claimed"), "{error}");
         assert!(hosts[0].node.inner.replicas.get(ShardId::META).is_none());
     });
 }
 
 /// Two calls through one node, the second so much later, while host 2 becomes free in between.
-fn found_twice_at_once(later: Duration) {
+fn bootstrap_twice_concurrently(later: Duration) {
     with_hosts(3, |hosts, fabric| async move {
         fabric.set_latency(Duration::from_millis(20), Duration::from_millis(20));
-        hosts[2].take(&claim(9, 2, &[2, 7, 8])).await;
+        hosts[2].accept_claim(&claim_for_host(9, 2, &[2, 7, 8])).await;
         for host in [0, 1] {
-            hosts[host].take(&claim(7, host, &[0, 1, 2])).await;
+            hosts[host].accept_claim(&claim_for_host(7, host, &[0, 1, 2])).await;
         }
         let second = async {
             sleep(later).await;
-            hosts[0].init(&[0, 1, 2]).await
+            hosts[0].bootstrap(&[0, 1, 2]).await
         };
         let free = async {
             // Host 2 has refused the first call by then: it was asked after host 1, and each of the two
             // takes eight ways of 20 ms, to connect, to shake hands twice and to be asked.
             sleep(Duration::from_millis(350)).await;
-            let freed = hosts[2].node.inner.bootstrap.handle_release(release(9)).await;
-            assert_eq!(freed, Ok(Verdict::Done));
+            let freed = hosts[2].node.inner.bootstrap.handle_release(release_request_body(9)).await;
+            assert_eq!(freed, Ok(ClaimResponse::Done));
         };
-        let (first, second, ()) = tokio::join!(hosts[0].init(&[0, 1, 2]), second, free);
+        let (first, second, ()) = tokio::join!(hosts[0].bootstrap(&[0, 1, 2]), second, free);
         assert!(first.is_err(), "{later:?}: host 2 was another's");
         if let Err(error) = second {
             panic!("{later:?}: all are free by then: {error}");
         }
         for host in &hosts {
-            host.whole(6).await;
+            host.wait_for_all_replicas(6).await;
         }
     });
 }
 
 #[test]
-fn two_calls_through_one_node_do_not_cross() {
+fn concurrent_bootstraps_via_one_node_are_serialized() {
     for step in 0..12 {
-        found_twice_at_once(Duration::from_millis(20 * step));
+        bootstrap_twice_concurrently(Duration::from_millis(20 * step));
     }
 }
 
 #[test]
-fn a_call_that_would_wait_for_another_too_long_changes_nothing() {
+fn bootstrap_that_times_out_waiting_for_another_changes_nothing() {
     with_hosts(3, |hosts, _fabric| async move {
-        let turn = hosts[0].node.inner.bootstrap.lock().await;
-        let error = hosts[0].init(&[0, 1, 2]).await.expect_err("another founds");
-        assert!(matches!(error, InitError::NotBegun(_)), "{error}");
+        let turn = hosts[0].node.inner.bootstrap.acquire_lock().await;
+        let error = hosts[0].bootstrap(&[0, 1, 2]).await.expect_err("another founds");
+        assert!(matches!(error, BootstrapError::NotBegun(_)), "{error}");
         assert!(error.to_string().contains("this request changed nothing"), "{error}");
         drop(turn);
-        hosts[0].init(&[0, 1, 2]).await.expect("all are free");
+        hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
     });
 }
 
 #[test]
-fn a_node_that_founds_is_not_released_under_its_call() {
+fn coordinator_is_not_released_during_its_own_bootstrap() {
     with_hosts(3, |hosts, _fabric| async move {
-        hosts[1].take(&claim(7, 1, &[0, 1, 2])).await;
+        hosts[1].accept_claim(&claim_for_host(7, 1, &[0, 1, 2])).await;
         let inner = &hosts[1].node.inner;
-        let turn = inner.bootstrap.lock().await;
-        let refused = inner.bootstrap.handle_release(release(7)).await.expect_err("it founds");
-        assert_eq!(refused.reason, Reason::NotNow);
+        let turn = inner.bootstrap.acquire_lock().await;
+        let refused = inner.bootstrap.handle_release(release_request_body(7)).await.expect_err("it founds");
+        assert_eq!(refused.reason, PeerRefusalReason::NotNow);
         assert!(hosts[1].is_claimed());
         drop(turn);
-        assert_eq!(inner.bootstrap.handle_release(release(7)).await, Ok(Verdict::Done));
+        assert_eq!(inner.bootstrap.handle_release(release_request_body(7)).await, Ok(ClaimResponse::Done));
         assert!(!hosts[1].is_claimed());
     });
 }
 
 #[test]
-fn founding_again_what_was_founded_needs_nobody() {
+fn repeating_a_finished_bootstrap_needs_no_other_node() {
     with_hosts(4, |mut hosts, _fabric| async move {
-        let answer = hosts[0].init(&[0, 1, 2]).await.expect("all are free");
-        hosts[0].whole(6).await;
-        hosts.remove(2).stop().await;
-        let again = hosts[0].init(&[0, 1, 2]).await.expect("it exists");
-        assert_eq!((again.cluster, again.founded), (answer.cluster, false));
+        let response = hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
+        hosts[0].wait_for_all_replicas(6).await;
+        hosts.remove(2).crash().await;
+        let again = hosts[0].bootstrap(&[0, 1, 2]).await.expect("it exists");
+        assert_eq!((again.cluster, again.created), (response.cluster, false));
         for other in [&[0, 1, 3][..], &[0, 2, 1], &[0, 1, 2, 3]] {
-            let error = hosts[0].init(other).await.expect_err("it has other nodes");
-            assert!(matches!(error, InitError::Conflict(_)), "{error}");
+            let error = hosts[0].bootstrap(other).await.expect_err("it has other nodes");
+            assert!(matches!(error, BootstrapError::Conflict(_)), "{error}");
         }
-        let other = InitRequest { shards: 5, ..request(&[0, 1, 2]) };
-        let error = hosts[0].node.init(other, Instant::now() + PATIENCE).await;
-        assert!(matches!(error, Err(InitError::Conflict(_))), "{error:?}");
+        let other = BootstrapRequest { shards: 5, ..bootstrap_request(&[0, 1, 2]) };
+        let error = hosts[0].node.init_cluster(other, Instant::now() + PATIENCE).await;
+        assert!(matches!(error, Err(BootstrapError::Conflict(_))), "{error:?}");
     });
 }
 
 #[test]
-fn a_release_whose_connection_breaks_is_carried_out() {
+fn claim_release_completes_even_if_its_connection_breaks() {
     with_hosts(1, |hosts, _fabric| async move {
-        hosts[0].take(&claim(7, 0, &[0, 1, 2])).await;
+        hosts[0].accept_claim(&claim_for_host(7, 0, &[0, 1, 2])).await;
         let inner = &hosts[0].node.inner;
-        let mut releasing = Box::pin(inner.bootstrap.handle_release(release(7)));
+        let mut releasing = Box::pin(inner.bootstrap.handle_release(release_request_body(7)));
         while futures_util::poll!(&mut releasing).is_pending() {
             tokio::task::yield_now().await;
-            if inner.replicas.get(ShardId::META).is_some_and(|shard| shard.halted().is_some()) {
+            if inner.replicas.get(ShardId::META).is_some_and(|shard| shard.halt_reason().is_some()) {
                 break;
             }
         }
@@ -200,76 +200,76 @@ fn a_release_whose_connection_breaks_is_carried_out() {
         sleep(Duration::from_secs(1)).await;
         assert!(!hosts[0].is_claimed());
         assert!(inner.replicas.get(ShardId::META).is_none());
-        hosts[0].take(&claim(8, 0, &[0, 1, 2])).await;
-        assert_eq!(hosts[0].has_failed().await, None);
+        hosts[0].accept_claim(&claim_for_host(8, 0, &[0, 1, 2])).await;
+        assert_eq!(hosts[0].failure_reason().await, None);
     });
 }
 
 #[test]
-fn a_node_that_cannot_take_its_place_again_must_stop() {
+fn node_stops_if_it_cannot_rejoin_after_a_failed_release() {
     with_hosts(1, |hosts, _fabric| async move {
-        hosts[0].take(&claim(7, 0, &[0, 1, 2])).await;
+        hosts[0].accept_claim(&claim_for_host(7, 0, &[0, 1, 2])).await;
         let unreadable = Some((ShardId::META, io::ErrorKind::Other));
         *hosts[0].unreadable.lock().expect("nobody panics") = unreadable;
         let inner = &hosts[0].node.inner;
-        let log = inner.ctx.directory.wal().group(GroupId::first(ShardId::META));
-        let mut releasing = Box::pin(inner.bootstrap.handle_release(release(7)));
+        let log = inner.ctx.directory.wal().group_log(GroupId::first_attempt(ShardId::META));
+        let mut releasing = Box::pin(inner.bootstrap.handle_release(release_request_body(7)));
         assert!(futures_util::poll!(&mut releasing).is_pending());
         // It runs after the release has begun to stop the replica, and before that has stopped.
         runtime::spawn(async move {
             let leader = ReplicaId::new(NodeId(2), 1);
-            let vote = Vote { term: Term { number: 1, leader }, committed: false };
+            let vote = Vote { term: LeaderTerm { number: 1, leader }, committed: false };
             log.save_vote(vote, Box::new(|| ())).await.expect("the log is open");
         });
         let released = releasing.await;
-        assert_eq!(released.expect_err("it voted").reason, Reason::NotNow);
-        let why = hosts[0].has_failed().await.expect("it has no replica of the meta shard");
+        assert_eq!(released.expect_err("it voted").reason, PeerRefusalReason::NotNow);
+        let why = hosts[0].failure_reason().await.expect("it has no replica of the meta shard");
         assert!(why.contains("the disk does not answer"), "{why}");
         assert!(hosts[0].is_claimed());
     });
 }
 
 #[test]
-fn a_cluster_can_be_founded_after_a_refusal_in_another_order() {
+fn bootstrap_succeeds_with_another_node_order_after_a_refusal() {
     with_hosts(6, |hosts, _fabric| async move {
-        hosts[3].take(&claim(9, 3, &[3, 4, 5])).await;
+        hosts[3].accept_claim(&claim_for_host(9, 3, &[3, 4, 5])).await;
         for host in [0, 1, 2] {
-            hosts[host].take(&claim(7, host, &[0, 1, 2, 3])).await;
+            hosts[host].accept_claim(&claim_for_host(7, host, &[0, 1, 2, 3])).await;
         }
         // By now hosts 1 and 2 know each other, as nodes 2 and 3.
         sleep(Duration::from_secs(5)).await;
-        let refused = hosts[0].init(&[0, 1, 2, 3]).await.expect_err("host 3 is another's");
-        assert!(matches!(refused, InitError::Conflict(_)), "{refused}");
-        hosts[0].init(&[0, 5, 2]).await.expect("all are free");
+        let refused = hosts[0].bootstrap(&[0, 1, 2, 3]).await.expect_err("host 3 is another's");
+        assert!(matches!(refused, BootstrapError::Conflict(_)), "{refused}");
+        hosts[0].bootstrap(&[0, 5, 2]).await.expect("all are free");
         for host in [0, 2, 5] {
-            assert_eq!(hosts[host].has_failed().await, None);
+            assert_eq!(hosts[host].failure_reason().await, None);
             hosts[host].put(1).await.expect("it serves");
         }
     });
 }
 
 #[test]
-fn a_release_of_another_cluster_leaves_the_replica_alone() {
+fn claim_release_for_another_cluster_leaves_the_replica_alone() {
     with_hosts(3, |hosts, _fabric| async move {
-        hosts[1].take(&claim(7, 1, &[0, 1, 2])).await;
+        hosts[1].accept_claim(&claim_for_host(7, 1, &[0, 1, 2])).await;
         let inner = &hosts[1].node.inner;
         assert!(inner.replicas.get(ShardId::META).is_some(), "it was claimed");
         let cluster = ClusterId(1);
-        let body = Release { cluster }.encode();
+        let body = ReleaseClaimRequest { cluster }.encode();
         inner.bootstrap.handle_release(body).await.expect("it is answered");
         assert!(inner.replicas.get(ShardId::META).is_some(), "it is still claimed");
     });
 }
 
 #[test]
-fn joining_twice_at_once_opens_one_replica() {
+fn concurrent_joins_open_only_one_replica() {
     with_hosts(3, |mut hosts, _fabric| async move {
         let inner = &hosts[0].node.inner;
-        inner.ctx.directory.claim(claim(7, 0, &[0, 1, 2])).await.expect("it is free");
-        let (one, other) = tokio::join!(inner.membership.join(), inner.membership.join());
+        inner.ctx.directory.accept_claim(claim_for_host(7, 0, &[0, 1, 2])).await.expect("it is free");
+        let (one, other) = tokio::join!(inner.membership.join_cluster(), inner.membership.join_cluster());
         one.expect("it is claimed");
         other.expect("it is claimed");
-        let Host { life, node, .. } = hosts.remove(0);
+        let SimHost { life, node, .. } = hosts.remove(0);
         node.halt().await;
         drop(node);
         let ended = timeout(PATIENCE, async {
@@ -285,157 +285,157 @@ fn joining_twice_at_once_opens_one_replica() {
 fn a_claim_that_could_not_be_released_is_not_forgotten() {
     with_hosts(4, |hosts, fabric| async move {
         fabric.set_latency(Duration::from_millis(20), Duration::from_millis(20));
-        hosts[2].take(&claim(9, 2, &[2, 7, 8])).await;
+        hosts[2].accept_claim(&claim_for_host(9, 2, &[2, 7, 8])).await;
         for host in [0, 1] {
-            hosts[host].take(&claim(7, host, &[0, 1, 2])).await;
+            hosts[host].accept_claim(&claim_for_host(7, host, &[0, 1, 2])).await;
         }
         // Host 1 has answered by then, and host 2 is being asked.
         let cut = async {
             sleep(Duration::from_millis(180)).await;
             fabric.partition("m0", "m1");
         };
-        let (refused, ()) = tokio::join!(hosts[0].init(&[0, 1, 2]), cut);
+        let (refused, ()) = tokio::join!(hosts[0].bootstrap(&[0, 1, 2]), cut);
         let error = refused.expect_err("host 2 refuses");
-        assert!(matches!(error, InitError::Unavailable(_)), "{error}");
+        assert!(matches!(error, BootstrapError::Unavailable(_)), "{error}");
         assert!(error.to_string().contains("not every claim could be released"), "{error}");
 
         // Once host 1 can be reached, the same call releases it, and other nodes found a cluster.
         fabric.heal_all();
-        let error = hosts[0].init(&[0, 1, 2]).await.expect_err("host 2 still refuses");
-        assert!(matches!(error, InitError::Conflict(_)), "{error}");
-        hosts[0].init(&[0, 1, 3]).await.expect("all three are free");
+        let error = hosts[0].bootstrap(&[0, 1, 2]).await.expect_err("host 2 still refuses");
+        assert!(matches!(error, BootstrapError::Conflict(_)), "{error}");
+        hosts[0].bootstrap(&[0, 1, 3]).await.expect("all three are free");
     });
 }
 
 #[test]
-fn a_wrong_address_on_the_list_claims_nobody() {
+fn bootstrap_with_a_wrong_address_claims_no_node() {
     with_hosts(3, |hosts, _fabric| async move {
-        let error = hosts[0].init(&[0, 1, 9]).await.expect_err("there is no host 9");
-        assert!(matches!(error, InitError::NotBegun(_)), "{error}");
+        let error = hosts[0].bootstrap(&[0, 1, 9]).await.expect_err("there is no host 9");
+        assert!(matches!(error, BootstrapError::NotBegun(_)), "{error}");
         assert!(error.to_string().contains("nothing was changed"), "{error}");
         for host in [0, 1] {
             assert_eq!(hosts[host].node.status().member, None);
         }
-        hosts[0].init(&[0, 1, 2]).await.expect("all are free");
+        hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
     });
 }
 
 #[test]
-fn a_caller_in_a_hurry_is_told_in_time_that_nothing_was_changed() {
+fn bootstrap_with_a_short_deadline_reports_that_nothing_changed() {
     with_hosts(3, |hosts, fabric| async move {
         fabric.partition("m0", "m2");
         let deadline = Instant::now() + Duration::from_millis(100);
-        let error = hosts[0].node.init(request(&[0, 1, 2]), deadline).await;
+        let error = hosts[0].node.init_cluster(bootstrap_request(&[0, 1, 2]), deadline).await;
         let error = error.expect_err("host 2 cannot be reached");
-        assert!(matches!(error, InitError::NotBegun(_)), "{error}");
+        assert!(matches!(error, BootstrapError::NotBegun(_)), "{error}");
         assert!(Instant::now() <= deadline + Duration::from_millis(1), "it is late");
         assert_eq!(hosts[1].node.status().member, None);
     });
 }
 
-/// Cuts the founding of a cluster off at one point, kills a host there, and goes on.
-fn cut_off(after: Duration, victim: usize, asked: usize) {
+/// Interrupts a bootstrap at one point, kills a host there, and resumes.
+fn interrupt_bootstrap(after: Duration, victim: usize, asked: usize) {
     with_hosts(3, |mut hosts, fabric| async move {
         fabric.set_latency(Duration::from_millis(2), Duration::from_millis(9));
-        let first = timeout(after, hosts[0].init(&[0, 1, 2])).await;
+        let first = timeout(after, hosts[0].bootstrap(&[0, 1, 2])).await;
         let host = hosts.remove(victim);
-        hosts.insert(victim, host.restart(&fabric, victim).await);
+        hosts.insert(victim, host.crash_and_restart(&fabric, victim).await);
         let deadline = Instant::now() + 3 * PATIENCE;
         // A claim that its founder forgot is released, or taken up, by whoever holds it.
-        let answer = loop {
-            match hosts[asked].init(&[0, 1, 2]).await {
-                Ok(answer) => break answer,
+        let response = loop {
+            match hosts[asked].bootstrap(&[0, 1, 2]).await {
+                Ok(response) => break response,
                 Err(error) => assert!(Instant::now() < deadline, "{after:?} {victim}: {error}"),
             }
         };
         if let Ok(Ok(first)) = first {
-            assert_eq!((first.cluster, answer.founded), (answer.cluster, false));
+            assert_eq!((first.cluster, response.created), (response.cluster, false));
         }
         for host in &hosts {
-            host.whole(6).await;
+            host.wait_for_all_replicas(6).await;
             let (cluster, _) = host.node.status().member.expect("it belongs to one");
-            assert_eq!(cluster, answer.cluster, "one cluster");
-            assert_eq!(host.groups(), groups(6), "no stray group");
-            assert_eq!(host.has_failed().await, None);
+            assert_eq!(cluster, response.cluster, "one cluster");
+            assert_eq!(host.wal_groups(), all_group_ids(6), "no stray group");
+            assert_eq!(host.failure_reason().await, None);
         }
-        every_shard_serves(&hosts, 6).await;
+        assert_every_shard_serves(&hosts, 6).await;
     });
 }
 
 #[test]
-fn founding_goes_on_wherever_it_was_cut_off() {
+fn bootstrap_resumes_wherever_it_was_interrupted() {
     for step in 0..8_u32 {
         let after = Duration::from_millis(u64::from(step) * 130);
         let victim = step as usize % 3;
         // Whoever holds no claim cannot go on with one, so the first node is asked.
-        cut_off(after, victim, 0);
+        interrupt_bootstrap(after, victim, 0);
     }
 }
 
 #[test]
-fn other_numbers_are_another_cluster() {
+fn bootstrap_with_other_shard_or_replica_counts_is_a_conflict() {
     with_hosts(4, |hosts, _fabric| async move {
         let ask = async |shards, replicas| {
-            let request = InitRequest { shards, replicas, ..request(&[0, 1, 2]) };
-            hosts[0].node.init(request, Instant::now() + PATIENCE).await
+            let request = BootstrapRequest { shards, replicas, ..bootstrap_request(&[0, 1, 2]) };
+            hosts[0].node.init_cluster(request, Instant::now() + PATIENCE).await
         };
         let bad = [(0, 3), (limits::SHARDS_MAX + 1, 3), (6, 0), (6, 1), (6, 2), (6, 4), (6, 5)];
         for (shards, replicas) in bad {
             let error = ask(shards, replicas).await.expect_err("no cluster is like that");
-            assert!(matches!(error, InitError::BadRequest(_)), "{error}");
+            assert!(matches!(error, BootstrapError::BadRequest(_)), "{error}");
             assert!(error.to_string().contains("nothing was changed"), "{error}");
         }
         for host in &hosts {
             assert_eq!(host.node.status().member, None);
         }
-        assert!(ask(2, 3).await.expect("all are free").founded);
+        assert!(ask(2, 3).await.expect("all are free").created);
         let error = ask(3, 3).await.expect_err("it has two shards");
-        assert!(matches!(error, InitError::Conflict(_)), "{error}");
+        assert!(matches!(error, BootstrapError::Conflict(_)), "{error}");
         assert!(error.to_string().contains("with 2 shards"), "{error}");
-        assert!(!ask(2, 3).await.expect("it exists").founded);
+        assert!(!ask(2, 3).await.expect("it exists").created);
     });
 }
 
 #[test]
-fn a_node_under_the_address_of_another_founds_nothing() {
+fn node_advertising_anothers_address_cannot_bootstrap() {
     with_hosts(3, |hosts, fabric| async move {
         let disk = SimDisk::new(3);
         disk.create_dir_all(Path::new("/data")).expect("there is room");
-        let other = start_on(&fabric, 3, disk, &address(1)).await.expect("it starts");
-        let error = other.init(&[0, 1, 2]).await.expect_err("host 1 is there");
+        let other = start_host_on_disk(&fabric, 3, disk, &host_address(1)).await.expect("it starts");
+        let error = other.bootstrap(&[0, 1, 2]).await.expect_err("host 1 is there");
         assert!(error.to_string().contains("another node responds there"), "{error}");
         assert!(error.to_string().contains("nothing was changed"), "{error}");
         assert_eq!(other.node.status().member, None);
-        hosts[0].init(&[0, 1, 2]).await.expect("all are free");
+        hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
     });
 }
 
 #[test]
-fn an_address_of_another_node_on_the_list_is_refused() {
+fn bootstrap_listing_an_address_of_another_node_is_refused() {
     with_hosts(3, |hosts, fabric| async move {
         // Host 3 listens where it says, but is advertised under another name.
         let disk = SimDisk::new(3);
         disk.create_dir_all(Path::new("/data")).expect("there is room");
-        let alias = Address("elsewhere:7401".into());
-        let other = start_on(&fabric, 3, disk, &alias).await.expect("it starts");
-        let error = hosts[0].init(&[0, 1, 3]).await.expect_err("it is not known as that");
+        let alias = PeerAddress("elsewhere:7401".into());
+        let other = start_host_on_disk(&fabric, 3, disk, &alias).await.expect("it starts");
+        let error = hosts[0].bootstrap(&[0, 1, 3]).await.expect_err("it is not known as that");
         assert!(error.to_string().contains("advertised as elsewhere:7401"), "{error}");
         assert_eq!(other.node.status().member, None);
-        hosts[0].init(&[0, 1, 2]).await.expect("all are free");
+        hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
     });
 }
 
 #[test]
-fn a_node_that_moved_is_found_where_it_is() {
+fn node_with_a_new_address_is_found_by_its_peers() {
     with_hosts(3, |mut hosts, fabric| async move {
-        hosts[0].init(&[0, 1, 2]).await.expect("all are free");
-        let disk = hosts.remove(2).stop().await;
-        let moved = start_on(&fabric, 5, disk, &address(5)).await.expect("it starts");
-        moved.ready().await;
+        hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
+        let disk = hosts.remove(2).crash().await;
+        let moved = start_host_on_disk(&fabric, 5, disk, &host_address(5)).await.expect("it starts");
+        moved.wait_until_ready().await;
         let told = timeout(PATIENCE, async {
             loop {
-                let table = hosts[0].node.inner.ctx.table();
-                let record = &table.meta().nodes()[&NodeId(3)];
+                let table = hosts[0].node.inner.ctx.routing_table();
+                let record = &table.cluster_map().nodes()[&NodeId(3)];
                 if record.addresses.peer == "m5:7401" {
                     return record.addresses.http.clone();
                 }
@@ -443,38 +443,43 @@ fn a_node_that_moved_is_found_where_it_is() {
             }
         });
         assert_eq!(told.await.expect("the map follows"), "http://m5:7301");
-        assert_eq!(moved.node.status().nodes[2].peer, address(5));
-        assert_eq!(hosts[1].node.status().nodes[2].peer, address(5));
+        assert_eq!(moved.node.status().nodes[2].peer, host_address(5));
+        assert_eq!(hosts[1].node.status().nodes[2].peer, host_address(5));
         moved.put(1).await.expect("it serves");
     });
 }
 
 /// Stops the hosts of these indexes and starts them elsewhere; each asks at the new place of the first.
-async fn move_all(hosts: &mut [Host], indexes: &[usize], fabric: &Fabric, seeds: &'static [usize]) {
+async fn restart_at_new_addresses(
+    hosts: &mut [SimHost],
+    indexes: &[usize],
+    fabric: &SimNetwork,
+    seeds: &'static [usize],
+) {
     let mut disks = Vec::new();
     for index in indexes {
-        let idle = start(fabric, 90 + index).await;
-        disks.push(std::mem::replace(&mut hosts[*index], idle).stop().await);
+        let idle = start_host(fabric, 90 + index).await;
+        disks.push(std::mem::replace(&mut hosts[*index], idle).crash().await);
     }
     for (index, disk) in indexes.iter().zip(disks) {
-        let (place, odd) = (10 + index, Oddity { seeds, ..Oddity::default() });
-        let moved = start_odd(fabric, place, disk, &address(place), odd).await;
+        let (place, odd) = (10 + index, SimHostOptions { seeds, ..SimHostOptions::default() });
+        let moved = start_host_with_options(fabric, place, disk, &host_address(place), odd).await;
         hosts[*index] = moved.expect("it starts elsewhere");
     }
 }
 
 #[test]
-fn a_cluster_whose_nodes_moved_at_the_same_time_heals() {
+fn cluster_recovers_when_its_nodes_change_address_at_once() {
     // Two of them, each of which may have led shard 0, and all, with one of them as a hint.
     let cases: [(&[usize], &'static [usize]); 4] =
         [(&[0, 1], &[]), (&[1, 2], &[]), (&[0, 2], &[]), (&[0, 1, 2], &[11])];
     for (moving, seeds) in cases {
         with_hosts(3, |mut hosts, fabric| async move {
-            hosts[0].init(&[0, 1, 2]).await.expect("all are free");
+            hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
             hosts[0].put(1).await.expect("it serves");
-            move_all(&mut hosts, moving, &fabric, seeds).await;
+            restart_at_new_addresses(&mut hosts, moving, &fabric, seeds).await;
             for host in &hosts {
-                host.ready().await;
+                host.wait_until_ready().await;
                 // Until all have found each other a connection may end under a write.
                 let served = timeout(PATIENCE, async {
                     while host.put(2).await.is_err() {
@@ -484,17 +489,16 @@ fn a_cluster_whose_nodes_moved_at_the_same_time_heals() {
                 served.await.expect("it serves");
             }
             let known = timeout(PATIENCE, async {
-                let place =
-                    |index| address(if moving.contains(&index) { 10 + index } else { index });
+                let place = |index| host_address(if moving.contains(&index) { 10 + index } else { index });
                 for (index, host) in hosts.iter().enumerate() {
                     let listed = |index: usize| {
                         let node = NodeId(u32::try_from(index + 1).expect("few"));
-                        host.node.inner.ctx.table().meta().nodes()[&node].addresses.peer.clone()
+                        host.node.inner.ctx.routing_table().cluster_map().nodes()[&node].addresses.peer.clone()
                     };
                     while (0..3).any(|index| listed(index) != place(index).0) {
                         sleep(Duration::from_millis(10)).await;
                     }
-                    assert!(host.node.unready().is_none(), "host {index}");
+                    assert!(host.node.why_not_ready().is_none(), "host {index}");
                 }
             });
             known.await.expect("the map follows");

@@ -2,28 +2,27 @@
 
 use super::*;
 use crate::service::pubsub::notifications::NotifyFlags;
-use crate::service::pubsub::{Interest, Subscriber};
+use crate::service::pubsub::{Subscriber, SubscriptionKind};
 
-/// Somebody who listens to `news` at a host.
-fn listener(host: &Host) -> Subscriber {
-    let mut subscriber = host.node.subscriber(|| panic!("he takes what comes"));
-    subscriber.subscribe(Interest::Channel, b"news");
+fn subscribe_to_news(host: &SimHost) -> Subscriber {
+    let mut subscriber = host.node.new_subscriber(|| panic!("he takes what comes"));
+    subscriber.subscribe(SubscriptionKind::Channel, b"news");
     subscriber
 }
 
-async fn publish(host: &Host, number: usize) {
+async fn publish(host: &SimHost, number: usize) {
     let payload = number.to_string();
-    let published = host.node.publish(Interest::Channel, b"news", payload.as_bytes()).await;
+    let published = host.node.publish(SubscriptionKind::Channel, b"news", payload.as_bytes()).await;
     published.expect("a short name");
 }
 
 /// Returns the numbers that come until this one does.
-async fn until(subscriber: &mut Subscriber, last: usize) -> Vec<usize> {
+async fn receive_until(subscriber: &mut Subscriber, last: usize) -> Vec<usize> {
     let mut numbers = Vec::new();
     while numbers.last() != Some(&last) {
         let told = timeout(PATIENCE, subscriber.messages_ready()).await;
         assert!(told.is_ok(), "nothing comes after {:?}", numbers.last());
-        for delivery in subscriber.take(1_000) {
+        for delivery in subscriber.take_messages(1_000) {
             let text = str::from_utf8(&delivery.message.payload).expect("text");
             numbers.push(text.parse().expect("a number"));
         }
@@ -34,32 +33,32 @@ async fn until(subscriber: &mut Subscriber, last: usize) -> Vec<usize> {
 #[test]
 fn messages_reach_subscribers_at_every_node_in_order() {
     with_hosts(3, |hosts, _fabric| async move {
-        founded(&hosts).await;
-        let mut listeners: Vec<_> = hosts.iter().map(listener).collect();
+        bootstrap_one_shard(&hosts).await;
+        let mut listeners: Vec<_> = hosts.iter().map(subscribe_to_news).collect();
         for number in 0..5_000 {
             publish(&hosts[0], number).await;
         }
         for listener in &mut listeners {
-            assert!(until(listener, 4_999).await.into_iter().eq(0..5_000));
+            assert!(receive_until(listener, 4_999).await.into_iter().eq(0..5_000));
         }
         let names = [Bytes::from("news"), Bytes::from("other")];
-        assert_eq!(hosts[1].node.listeners(Interest::Channel, &names).await, [3, 0]);
-        let here = hosts[1].node.via(Route::Redirect);
-        assert_eq!(here.listeners(Interest::Channel, &names).await, [1, 0]);
+        assert_eq!(hosts[1].node.subscriber_counts(SubscriptionKind::Channel, &names).await, [3, 0]);
+        let here = hosts[1].node.with_forwarding(ForwardingMode::Redirect);
+        assert_eq!(here.subscriber_counts(SubscriptionKind::Channel, &names).await, [1, 0]);
         listeners.remove(1);
-        let listened = hosts[1].node.listened(Interest::Channel, b"n*").await;
+        let listened = hosts[1].node.subscribed_names(SubscriptionKind::Channel, b"n*").await;
         assert_eq!(Vec::from_iter(listened), ["news"]);
-        assert!(here.listened(Interest::Channel, b"n*").await.is_empty());
+        assert!(here.subscribed_names(SubscriptionKind::Channel, b"n*").await.is_empty());
     });
 }
 
 #[test]
-fn a_node_that_was_cut_off_misses_messages_and_gets_none_twice() {
+fn partitioned_node_misses_messages_and_gets_no_duplicates() {
     with_hosts(3, |hosts, fabric| async move {
-        founded(&hosts).await;
-        let mut listener = listener(&hosts[1]);
+        bootstrap_one_shard(&hosts).await;
+        let mut listener = subscribe_to_news(&hosts[1]);
         publish(&hosts[0], 0).await;
-        assert_eq!(until(&mut listener, 0).await, [0]);
+        assert_eq!(receive_until(&mut listener, 0).await, [0]);
         fabric.partition("m0", "m1");
         for number in 1..=100 {
             publish(&hosts[0], number).await;
@@ -67,14 +66,14 @@ fn a_node_that_was_cut_off_misses_messages_and_gets_none_twice() {
         }
         fabric.heal_all();
         let mut number = 100;
-        while listener.waiting() == 0 {
+        while listener.queued_count() == 0 {
             number += 1;
             publish(&hosts[0], number).await;
             sleep(Duration::from_millis(300)).await;
             assert!(number < 1_000, "they find each other again");
         }
         publish(&hosts[0], number + 1).await;
-        let heard = until(&mut listener, number + 1).await;
+        let heard = receive_until(&mut listener, number + 1).await;
         assert!(heard.is_sorted_by(|a, b| a < b), "{heard:?}");
         assert!(heard.len() < number, "it was cut off");
     });
@@ -83,15 +82,15 @@ fn a_node_that_was_cut_off_misses_messages_and_gets_none_twice() {
 #[test]
 fn publishers_wait_only_briefly_for_a_stuck_node() {
     with_hosts(3, |hosts, fabric| async move {
-        founded(&hosts).await;
-        let mut listener = listener(&hosts[2]);
-        fabric.cut("m0", "m1");
+        bootstrap_one_shard(&hosts).await;
+        let mut listener = subscribe_to_news(&hosts[2]);
+        fabric.cut_link("m0", "m1");
         let started = Instant::now();
         let payload = vec![7; 1 << 20];
         for _ in 0..3 * limits::RELAYED_BYTES_MAX / payload.len() {
-            let published = hosts[0].node.publish(Interest::Channel, b"news", &payload).await;
+            let published = hosts[0].node.publish(SubscriptionKind::Channel, b"news", &payload).await;
             assert_eq!(published, Ok(0));
-            while listener.take(1).is_empty() {
+            while listener.take_messages(1).is_empty() {
                 listener.messages_ready().await;
             }
         }
@@ -102,21 +101,21 @@ fn publishers_wait_only_briefly_for_a_stuck_node() {
 #[test]
 fn notifications_reach_every_node_once_and_outlive_a_restart() {
     with_hosts(4, |mut hosts, fabric| async move {
-        founded(&hosts).await;
+        bootstrap_one_shard(&hosts).await;
         for host in &hosts {
-            host.ready().await;
+            host.wait_until_ready().await;
         }
-        let mut listeners: Vec<_> = hosts.iter().map(listener).collect();
-        listeners.iter_mut().for_each(|it| it.subscribe(Interest::Channel, b"__keyevent@0__:set"));
+        let mut listeners: Vec<_> = hosts.iter().map(subscribe_to_news).collect();
+        listeners.iter_mut().for_each(|it| it.subscribe(SubscriptionKind::Channel, b"__keyevent@0__:set"));
         let flags = NotifyFlags::parse(b"E$").unwrap();
         hosts[0].node.set_notify_flags(flags).await;
         for (number, host) in hosts.iter().enumerate() {
-            host.node.write(put(&number.to_string(), 1), Instant::now() + PATIENCE).await.unwrap();
+            host.node.write(put_command(&number.to_string(), 1), Instant::now() + PATIENCE).await.unwrap();
         }
         for listener in &mut listeners {
-            assert_eq!(until(listener, 3).await, [0, 1, 2, 3]);
+            assert_eq!(receive_until(listener, 3).await, [0, 1, 2, 3]);
         }
-        let restarted = hosts.remove(0).restart(&fabric, 0).await;
+        let restarted = hosts.remove(0).crash_and_restart(&fabric, 0).await;
         let learned = async {
             while restarted.node.notify_flags() != flags {
                 sleep(Duration::from_millis(10)).await;

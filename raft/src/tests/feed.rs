@@ -1,33 +1,33 @@
 //! Watches at nodes with and without replicas, across restarts and partitions.
 
 use super::*;
-use crate::service::watch::{Item, Stalled, Watch, WatchError};
+use crate::service::watch::{OpenWatchError, PrefixWatch, WatchItem, WatchStalledError};
 
-async fn open(host: &Host, after: Option<&str>) -> Watch {
+async fn open_watch(host: &SimHost, after: Option<&str>) -> PrefixWatch {
     host.node.watch("w/".into(), after, Instant::now() + PATIENCE).await.expect("it opens")
 }
 
-/// Writes a key, and returns how [`drain`] shows that.
-async fn write(host: &Host, key: &str) -> String {
-    let answer = host.node.write(put(key, 1), Instant::now() + PATIENCE).await.expect("it serves");
-    format!("{} {:03} {key}", answer.header.shard, answer.header.applied.0)
+/// Returns how [`drain_watch`] shows the write.
+async fn write_key(host: &SimHost, key: &str) -> String {
+    let response = host.node.write(put_command(key, 1), Instant::now() + PATIENCE).await.expect("it serves");
+    format!("{} {:03} {key}", response.header.shard, response.header.applied.0)
 }
 
-fn show(item: Item) -> String {
+fn format_watch_item(item: WatchItem) -> String {
     match item {
-        Item::Gap(shard) => format!("{shard} gap"),
-        Item::Event(shard, event) => {
+        WatchItem::Gap(shard) => format!("{shard} gap"),
+        WatchItem::Event(shard, event) => {
             format!("{shard} {:03} {}", event.revision.0, event.key.as_bytes().escape_ascii())
         }
     }
 }
 
 /// Returns all items until the watch has been idle twice.
-async fn drain(watch: &mut Watch) -> Vec<String> {
+async fn drain_watch(watch: &mut PrefixWatch) -> Vec<String> {
     let mut items = Vec::new();
     for _ in 0..2 {
         while let Some(item) = watch.next().await.expect("it follows") {
-            items.push(show(item));
+            items.push(format_watch_item(item));
         }
     }
     items
@@ -36,29 +36,29 @@ async fn drain(watch: &mut Watch) -> Vec<String> {
 #[test]
 fn watch_resumes_after_every_event_at_any_node() {
     with_hosts(4, |hosts, _fabric| async move {
-        let two = InitRequest { shards: 2, ..request(&[0, 1, 2, 3]) };
-        hosts[0].node.init(two, Instant::now() + PATIENCE).await.expect("all are free");
+        let two = BootstrapRequest { shards: 2, ..bootstrap_request(&[0, 1, 2, 3]) };
+        hosts[0].node.init_cluster(two, Instant::now() + PATIENCE).await.expect("all are free");
         for host in &hosts {
-            host.ready().await;
+            host.wait_until_ready().await;
         }
         let without = hosts.iter().find(|it| it.node.inner.replicas.get(SHARD).is_none()).unwrap();
-        write(&hosts[0], "w/before").await;
-        let mut live = open(without, None).await;
+        write_key(&hosts[0], "w/before").await;
+        let mut live = open_watch(without, None).await;
         let mut position = live.position();
-        assert_eq!(drain(&mut live).await, [""; 0]);
+        assert_eq!(drain_watch(&mut live).await, [""; 0]);
         // Written at once, so that they share entries.
         let keys: Vec<_> = (0..24).map(|n| format!("{}/{n}", ["w", "other"][n % 2])).collect();
-        let writes = keys.iter().map(|key| write(&hosts[0], key));
+        let writes = keys.iter().map(|key| write_key(&hosts[0], key));
         let mut written = futures_util::future::join_all(writes).await;
         written.retain(|it| it.contains("w/"));
         written.sort();
         let mut resumed = Vec::new();
         for host in hosts.iter().cycle().take(written.len()) {
-            let mut watch = open(host, Some(&position)).await;
-            resumed.extend(watch.next().await.unwrap().map(show));
+            let mut watch = open_watch(host, Some(&position)).await;
+            resumed.extend(watch.next().await.unwrap().map(format_watch_item));
             position = watch.position();
         }
-        for mut seen in [resumed, drain(&mut live).await] {
+        for mut seen in [resumed, drain_watch(&mut live).await] {
             seen.sort_by_key(|item| item.starts_with("s2"));
             assert_eq!(seen, written);
         }
@@ -68,36 +68,36 @@ fn watch_resumes_after_every_event_at_any_node() {
 #[test]
 fn watch_reports_a_gap_once_no_replica_has_the_events() {
     with_hosts(3, |mut hosts, fabric| async move {
-        founded(&hosts).await;
-        let position = open(&hosts[0], None).await.position();
-        let written = write(&hosts[0], "w/a").await;
+        bootstrap_one_shard(&hosts).await;
+        let position = open_watch(&hosts[0], None).await.position();
+        let written = write_key(&hosts[0], "w/a").await;
         for (at, expected) in [&written, &written, "s1 gap"].into_iter().enumerate() {
-            drain(&mut open(&hosts[at], None).await).await;
-            hosts[at].node.snapshot(SHARD, Instant::now() + PATIENCE).await.expect("there is room");
-            let restarted = hosts.remove(at).restart(&fabric, at).await;
-            restarted.whole(1).await;
-            assert_eq!(drain(&mut open(&restarted, Some(&position)).await).await, [expected]);
+            drain_watch(&mut open_watch(&hosts[at], None).await).await;
+            hosts[at].node.take_snapshot(SHARD, Instant::now() + PATIENCE).await.expect("there is room");
+            let restarted = hosts.remove(at).crash_and_restart(&fabric, at).await;
+            restarted.wait_for_all_replicas(1).await;
+            assert_eq!(drain_watch(&mut open_watch(&restarted, Some(&position)).await).await, [expected]);
             hosts.insert(at, restarted);
         }
-        let later = write(&hosts[0], "w/b").await;
-        assert_eq!(drain(&mut open(&hosts[1], Some(&position)).await).await, ["s1 gap", &later]);
+        let later = write_key(&hosts[0], "w/b").await;
+        assert_eq!(drain_watch(&mut open_watch(&hosts[1], Some(&position)).await).await, ["s1 gap", &later]);
     });
 }
 
 #[test]
 fn watch_fails_at_a_partitioned_node_and_resumes_elsewhere() {
     with_hosts(3, |hosts, fabric| async move {
-        let (leader, follower) = founded(&hosts).await;
-        let mut watch = open(&hosts[follower], None).await;
+        let (leader, follower) = bootstrap_one_shard(&hosts).await;
+        let mut watch = open_watch(&hosts[follower], None).await;
         for other in (0..3).filter(|other| *other != follower) {
             fabric.partition(&format!("m{follower}"), &format!("m{other}"));
         }
-        let written = write(&hosts[leader], "w/a").await;
+        let written = write_key(&hosts[leader], "w/a").await;
         let idle = async { while watch.next().await == Ok(None) {} };
         timeout(3 * limits::WATCH_STALENESS_MAX, idle).await.expect("it notices");
-        assert_eq!(watch.next().await, Err(Stalled(SHARD)));
-        let mut resumed = open(&hosts[leader], Some(&watch.position())).await;
-        assert_eq!(drain(&mut resumed).await, [written]);
+        assert_eq!(watch.next().await, Err(WatchStalledError(SHARD)));
+        let mut resumed = open_watch(&hosts[leader], Some(&watch.position())).await;
+        assert_eq!(drain_watch(&mut resumed).await, [written]);
     });
 }
 
@@ -106,35 +106,34 @@ fn watch_fails_at_a_partitioned_node_and_resumes_elsewhere() {
 fn watch_refuses_a_position_from_the_future() {
     let positions = &Mutex::new(Vec::new());
     with_hosts(1, |hosts, _fabric| async move {
-        founded(&hosts).await;
+        bootstrap_one_shard(&hosts).await;
         for _ in 0..5 {
-            let position = open(&hosts[0], None).await.position();
+            let position = open_watch(&hosts[0], None).await.position();
             positions.lock().unwrap().push(position);
-            write(&hosts[0], "w/a").await;
+            write_key(&hosts[0], "w/a").await;
         }
     });
     let positions = positions.lock().unwrap().clone();
     with_hosts(1, |hosts, _fabric| async move {
-        founded(&hosts).await;
-        write(&hosts[0], "w/a").await;
-        open(&hosts[0], Some(&positions[0])).await;
+        bootstrap_one_shard(&hosts).await;
+        write_key(&hosts[0], "w/a").await;
+        open_watch(&hosts[0], Some(&positions[0])).await;
         let ahead = hosts[0].node.watch("".into(), Some(&positions[4]), Instant::now() + PATIENCE);
-        assert_eq!(ahead.await.err(), Some(WatchError::BadPosition));
+        assert_eq!(ahead.await.err(), Some(OpenWatchError::BadPosition));
     });
 }
 
 #[test]
 fn watches_wake_up_less_often_when_they_are_many() {
     with_hosts(1, |hosts, _fabric| async move {
-        founded(&hosts).await;
-        let mut watches =
-            futures_util::future::join_all((0..1_000).map(|_| open(&hosts[0], None))).await;
-        drain(&mut watches[0]).await;
+        bootstrap_one_shard(&hosts).await;
+        let mut watches = futures_util::future::join_all((0..1_000).map(|_| open_watch(&hosts[0], None))).await;
+        drain_watch(&mut watches[0]).await;
         let started = Instant::now();
         for _ in 0..3 {
-            let written = write(&hosts[0], "w/a").await;
-            assert_eq!(watches[0].next().await.unwrap().map(show), Some(written));
+            let written = write_key(&hosts[0], "w/a").await;
+            assert_eq!(watches[0].next().await.unwrap().map(format_watch_item), Some(written));
         }
-        assert!(2 * 1_000 * limits::WATCH_WAKE_INTERVAL_EACH <= started.elapsed());
+        assert!(2 * 1_000 * limits::WAKE_INTERVAL_PER_WATCH <= started.elapsed());
     });
 }

@@ -4,116 +4,113 @@ use std::sync::atomic::AtomicUsize;
 
 use steadfast_codec::limits::ENTRY_BYTES_MAX;
 use steadfast_codec::types::Revision;
-use steadfast_state::entry::Command;
+use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::reply::KeyResult;
 
-use super::reads::{LEASE, Machine, key, with_cluster};
+use super::reads::{LEASE, RestartableHost, test_key, with_lease_cluster};
 use super::*;
-use crate::node::api::{Bound, UnknownOutcome};
-use crate::replica::waits::KeyWait;
+use crate::node::api::{InflightLimit, UnknownOutcomeCause};
+use crate::replica::waits::KeyWaitRegistration;
 use crate::routing::forward;
 use crate::routing::read::MapVersionRequest;
-use crate::routing::write::ChangeRequest;
+use crate::routing::write::ShardChangeRequest;
 use crate::service::blocking::waiter::Waiting;
 
 #[test]
 fn forwarded_writes_are_proposed_in_order() {
     with_hosts(3, |hosts, fabric| async move {
         fabric.set_latency(Duration::from_millis(1), Duration::from_millis(20));
-        let (leader, follower) = founded(&hosts).await;
+        let (leader, follower) = bootstrap_one_shard(&hosts).await;
         for round in 0..10 {
             let deadline = Instant::now() + PATIENCE;
             let node = &hosts[follower].node;
-            let mut writes: Vec<_> = (0..100)
-                .map(|number| Box::pin(node.write(put("k", 100 * round + number), deadline)))
-                .collect();
+            let mut writes: Vec<_> =
+                (0..100).map(|number| Box::pin(node.write(put_command("k", 100 * round + number), deadline))).collect();
             for write in &mut writes {
                 // The first poll sends it.
                 assert!(futures_util::poll!(write).is_pending());
             }
             let mut newest = 0;
-            for answer in futures_util::future::join_all(writes).await {
-                let answer = answer.expect("it is stored");
-                assert!(matches!(answer.body.results(), [KeyResult::Stored { .. }]));
-                let revision = answer.header.applied;
+            for response in futures_util::future::join_all(writes).await {
+                let response = response.expect("it is stored");
+                assert!(matches!(response.body.results(), [KeyResult::Stored { .. }]));
+                let revision = response.header.applied;
                 assert!(newest < revision.0, "{newest} before {revision}");
                 newest = revision.0;
             }
             let last = (100 * round + 99).to_string();
-            assert_eq!(get(&hosts[leader], "k").await, Some(Bytes::from(last)));
+            assert_eq!(get_value(&hosts[leader], "k").await, Some(Bytes::from(last)));
         }
     });
 }
 
 #[test]
-fn a_request_that_was_forwarded_twice_is_refused() {
+fn request_forwarded_twice_is_refused_by_the_node() {
     with_hosts(3, |hosts, _fabric| async move {
-        let (leader, follower) = founded(&hosts).await;
+        let (leader, follower) = bootstrap_one_shard(&hosts).await;
         let left = Duration::from_secs(1);
-        let mut body = forward::encode_request(&put("k", 1), left).to_vec();
+        let mut body = forward::encode_request(&put_command("k", 1), left).to_vec();
         assert_eq!(body[1], 1, "the hop count comes second");
         body[1] = 2;
-        let node = hosts[leader].node.inner.ctx.me();
+        let node = hosts[leader].node.inner.ctx.node_id();
         let peer = hosts[follower].node.inner.ctx.transport().peer(node).expect("it is a peer");
-        let asked = peer.request(Kind::Forward, GroupId::first(SHARD), body.into());
+        let asked = peer.request(PeerRequestKind::Forward, GroupId::first_attempt(SHARD), body.into());
         let refused = asked.expect("they are connected").await.expect_err("it hopped twice");
-        let NoAnswer::Refused(refused) = refused else { panic!("{refused}") };
-        assert_eq!(refused.reason, Reason::Malformed, "{refused}");
-        assert_eq!(get(&hosts[follower], "k").await, None);
+        let PeerResponseError::Refused(refused) = refused else { panic!("{refused}") };
+        assert_eq!(refused.reason, PeerRefusalReason::Malformed, "{refused}");
+        assert_eq!(get_value(&hosts[follower], "k").await, None);
     });
 }
 
 #[test]
-fn a_change_that_names_another_shard_than_its_frame_is_refused() {
+fn forwarded_change_for_another_shard_than_its_frame_is_refused() {
     with_hosts(3, |hosts, _fabric| async move {
-        let (leader, follower) = founded(&hosts).await;
-        let node = hosts[leader].node.inner.ctx.me();
+        let (leader, follower) = bootstrap_one_shard(&hosts).await;
+        let node = hosts[leader].node.inner.ctx.node_id();
         let peer = hosts[follower].node.inner.ctx.transport().peer(node).expect("it is a peer");
-        let command = Command::Own { slots: Vec::new(), epoch: Epoch(9) };
+        let command = LogCommand::OwnSlots { slots: Vec::new(), epoch: MapEpoch(9) };
         let left = Duration::from_secs(1);
-        let change = |shard| {
-            forward::encode_request(&ChangeRequest { shard, command: command.clone() }, left)
-        };
+        let change = |shard| forward::encode_request(&ShardChangeRequest { shard, command: command.clone() }, left);
         let version = forward::encode_request(&MapVersionRequest, left);
         for body in [change(ShardId::META), change(ShardId(2)), version] {
-            let asked = peer.request(Kind::Forward, GroupId::first(SHARD), body);
+            let asked = peer.request(PeerRequestKind::Forward, GroupId::first_attempt(SHARD), body);
             let refused = asked.expect("they are connected").await.expect_err("not for it");
-            let NoAnswer::Refused(refused) = refused else { panic!("{refused}") };
-            assert_eq!(refused.reason, Reason::Malformed, "{refused}");
+            let PeerResponseError::Refused(refused) = refused else { panic!("{refused}") };
+            assert_eq!(refused.reason, PeerRefusalReason::Malformed, "{refused}");
         }
     });
 }
 
 #[test]
-fn a_client_that_goes_away_takes_its_queued_write_with_it() {
+fn queued_write_is_withdrawn_when_its_client_disconnects() {
     with_hosts(3, |hosts, fabric| async move {
-        let (leader, follower) = founded(&hosts).await;
+        let (leader, follower) = bootstrap_one_shard(&hosts).await;
         let others = (0..3).filter(|host| *host != leader);
         others.for_each(|host| fabric.partition(&format!("m{leader}"), &format!("m{host}")));
         let deadline = Instant::now() + PATIENCE;
         let node = &hosts[leader].node;
-        let proposed = node.write(put("proposed", 1), deadline);
+        let proposed = node.write(put_command("proposed", 1), deadline);
         tokio::pin!(proposed);
         // By then its entry is in flight, and what follows waits for it.
         drop(timeout(Duration::from_millis(50), &mut proposed).await);
-        let mut queued = Box::pin(node.write(put("queued", 1), deadline));
+        let mut queued = Box::pin(node.write(put_command("queued", 1), deadline));
         assert!(futures_util::poll!(&mut queued).is_pending());
         drop(queued);
-        let stays = node.write(put("stays", 1), deadline);
+        let stays = node.write(put_command("stays", 1), deadline);
         tokio::pin!(stays);
         assert!(futures_util::poll!(&mut stays).is_pending());
         fabric.heal_all();
         stays.await.expect("its client waits");
-        assert_eq!(get(&hosts[follower], "stays").await, Some(Bytes::from("1")));
-        assert_eq!(get(&hosts[follower], "queued").await, None);
+        assert_eq!(get_value(&hosts[follower], "stays").await, Some(Bytes::from("1")));
+        assert_eq!(get_value(&hosts[follower], "queued").await, None);
     });
 }
 
 #[test]
-fn a_transaction_that_only_reads_is_never_in_doubt() {
+fn read_only_transaction_never_has_an_unknown_outcome() {
     with_hosts(3, |hosts, fabric| async move {
-        let (leader, _) = founded(&hosts).await;
-        get(&hosts[leader], "k").await;
+        let (leader, _) = bootstrap_one_shard(&hosts).await;
+        get_value(&hosts[leader], "k").await;
         let others = (0..3).filter(|host| *host != leader);
         others.for_each(|host| fabric.partition(&format!("m{leader}"), &format!("m{host}")));
         let key = Key::try_from(Bytes::from("k")).expect("the key is short");
@@ -125,58 +122,55 @@ fn a_transaction_that_only_reads_is_never_in_doubt() {
         let read = ask(KeyCommand::Get(key.clone())).await.expect_err("nobody confirms it");
         assert!(matches!(read, RequestError::NotApplied(_)), "{read}");
         fabric.heal_all();
-        get(&hosts[leader], "k").await;
+        get_value(&hosts[leader], "k").await;
         (0..3)
             .filter(|host| *host != leader)
             .for_each(|host| fabric.partition(&format!("m{leader}"), &format!("m{host}")));
         let written = ask(KeyCommand::Delete(key)).await.expect_err("nobody confirms it");
-        assert!(
-            matches!(written, RequestError::Unknown(UnknownOutcome::Deadline { .. })),
-            "{written}"
-        );
+        assert!(matches!(written, RequestError::Unknown(UnknownOutcomeCause::Deadline { .. })), "{written}");
     });
 }
 
 #[test]
-fn a_request_that_is_not_to_be_forwarded_learns_who_leads() {
+fn non_forwarding_request_is_redirected_to_the_leader() {
     with_hosts(3, |hosts, _fabric| async move {
-        let (leader, follower) = founded(&hosts).await;
-        let led_by = hosts[leader].node.inner.ctx.me();
+        let (leader, follower) = bootstrap_one_shard(&hosts).await;
+        let led_by = hosts[leader].node.inner.ctx.node_id();
         let deadline = || Instant::now() + PATIENCE;
-        for route in [Route::Redirect, Route::Local] {
-            let [here, there] = [leader, follower].map(|host| hosts[host].node.via(route));
-            here.write(put("k", 1), deadline()).await.expect("it leads");
+        for route in [ForwardingMode::Redirect, ForwardingMode::Local] {
+            let [here, there] = [leader, follower].map(|host| hosts[host].node.with_forwarding(route));
+            here.write(put_command("k", 1), deadline()).await.expect("it leads");
             let http = format!("http://m{leader}:7301");
-            let expected = Redirect { shard: SHARD, node: led_by, leads: true, http };
+            let expected = Redirect { shard: SHARD, node: led_by, is_leader: true, http };
             let expected = RequestError::Redirect(expected);
-            let before = get(&hosts[leader], "k").await;
-            assert_eq!(there.write(put("k", 2), deadline()).await, Err(expected.clone()));
+            let before = get_value(&hosts[leader], "k").await;
+            assert_eq!(there.write(put_command("k", 2), deadline()).await, Err(expected.clone()));
             let key = Key::try_from(Bytes::from("k")).expect("the key is short");
-            let read = there.get(key, Consistency::Linearizable, deadline()).await;
+            let read = there.get(key, ReadConsistency::Linearizable, deadline()).await;
             match route {
-                Route::Local => {
+                ForwardingMode::Local => {
                     let read = read.expect("a replica is enough");
-                    assert_eq!(read.header.node, hosts[follower].node.inner.ctx.me());
+                    assert_eq!(read.header.node, hosts[follower].node.inner.ctx.node_id());
                 }
-                Route::Proxy | Route::Redirect => assert_eq!(read, Err(expected)),
+                ForwardingMode::Proxy | ForwardingMode::Redirect => assert_eq!(read, Err(expected)),
             }
-            assert_eq!(get(&hosts[leader], "k").await, before, "nothing was forwarded");
+            assert_eq!(get_value(&hosts[leader], "k").await, before, "nothing was forwarded");
             let key = Key::try_from(Bytes::from("k")).expect("the key is short");
-            let stale = Consistency::Stale { max_staleness: None, min_applied: None };
+            let stale = ReadConsistency::Stale { max_staleness: None, min_applied: None };
             let stale = there.get(key, stale, deadline()).await.expect("any replica takes it");
-            assert_eq!(stale.header.node, hosts[follower].node.inner.ctx.me());
+            assert_eq!(stale.header.node, hosts[follower].node.inner.ctx.node_id());
         }
     });
 }
 
 #[test]
-fn a_node_without_a_replica_names_one_that_has_it() {
+fn node_without_a_replica_redirects_to_one_that_has_it() {
     with_hosts(4, |hosts, _fabric| async move {
-        let asked = InitRequest { shards: 4, replicas: 3, ..request(&[0, 1, 2, 3]) };
-        let answer = hosts[0].node.init(asked, Instant::now() + PATIENCE).await;
-        answer.expect("all are free");
+        let asked = BootstrapRequest { shards: 4, replicas: 3, ..bootstrap_request(&[0, 1, 2, 3]) };
+        let response = hosts[0].node.init_cluster(asked, Instant::now() + PATIENCE).await;
+        response.expect("all are free");
         for host in &hosts {
-            host.ready().await;
+            host.wait_until_ready().await;
         }
         let mut named = 0;
         for number in 0..40 {
@@ -185,26 +179,26 @@ fn a_node_without_a_replica_names_one_that_has_it() {
             loop {
                 let name = format!("key {number}");
                 let key = Key::try_from(Bytes::from(name.clone())).expect("the key is short");
-                match hosts[at].node.wait_for(&key).expect("it knows who has a replica") {
-                    Waiting::Here(_place) => {}
-                    Waiting::Elsewhere(there) => {
+                match hosts[at].node.register_key_wait(&key).expect("it knows who has a replica") {
+                    Waiting::Local(_place) => {}
+                    Waiting::Redirect(there) => {
                         assert!(hosts[at].node.inner.replicas.get(there.shard).is_none());
-                        let local = hosts[at].node.via(Route::Local);
+                        let local = hosts[at].node.with_forwarding(ForwardingMode::Local);
                         let deadline = Instant::now() + PATIENCE;
-                        let read = local.get(key, Consistency::Linearizable, deadline).await;
+                        let read = local.get(key, ReadConsistency::Linearizable, deadline).await;
                         let turned_away = matches!(read, Err(RequestError::Redirect(_)));
                         assert!(turned_away, "there is nothing to read from: {read:?}");
                     }
                 }
-                let node = hosts[at].node.via(Route::Redirect);
-                match node.write(put(&name, 1), Instant::now() + PATIENCE).await {
+                let node = hosts[at].node.with_forwarding(ForwardingMode::Redirect);
+                match node.write(put_command(&name, 1), Instant::now() + PATIENCE).await {
                     Ok(_) => break,
-                    Err(RequestError::Redirect(Redirect { shard, node, leads, .. })) => {
-                        assert_eq!(leads, hosts[at].node.inner.replicas.get(shard).is_some());
-                        named += usize::from(!leads);
+                    Err(RequestError::Redirect(Redirect { shard, node, is_leader, .. })) => {
+                        assert_eq!(is_leader, hosts[at].node.inner.replicas.get(shard).is_some());
+                        named += usize::from(!is_leader);
                         at = hosts
                             .iter()
-                            .position(|host| host.node.inner.ctx.me() == node)
+                            .position(|host| host.node.inner.ctx.node_id() == node)
                             .expect("it is one of them");
                         assert!(hosts[at].node.inner.replicas.get(shard).is_some());
                     }
@@ -219,16 +213,16 @@ fn a_node_without_a_replica_names_one_that_has_it() {
 }
 
 #[test]
-fn a_request_that_is_not_to_be_forwarded_waits_for_a_leader() {
+fn non_forwarding_request_waits_for_a_leader() {
     with_hosts(3, |hosts, _fabric| async move {
-        let (leader, follower) = founded(&hosts).await;
+        let (leader, follower) = bootstrap_one_shard(&hosts).await;
         hosts[leader].node.halt().await;
         let node = &hosts[follower].node;
         let deadline = Instant::now() + PATIENCE;
-        match node.via(Route::Redirect).write(put("k", 1), deadline).await {
+        match node.with_forwarding(ForwardingMode::Redirect).write(put_command("k", 1), deadline).await {
             Ok(_) => {}
             Err(RequestError::Redirect(Redirect { node: now, .. })) => {
-                assert_ne!(now, hosts[leader].node.inner.ctx.me());
+                assert_ne!(now, hosts[leader].node.inner.ctx.node_id());
             }
             Err(other) => panic!("{other}"),
         }
@@ -237,9 +231,9 @@ fn a_request_that_is_not_to_be_forwarded_waits_for_a_leader() {
         sleep(Duration::from_secs(2)).await;
         let deadline = Instant::now() + Duration::from_secs(1);
         let began = Instant::now();
-        let refused = node.via(Route::Redirect).write(put("k", 1), deadline).await;
+        let refused = node.with_forwarding(ForwardingMode::Redirect).write(put_command("k", 1), deadline).await;
         let refused = refused.expect_err("nobody leads");
-        let no_leader = matches!(refused, RequestError::NotApplied(Refusal::NoLeader { .. }));
+        let no_leader = matches!(refused, RequestError::NotApplied(RequestRefusal::NoLeader { .. }));
         assert!(no_leader, "{refused}");
         assert_eq!(began.elapsed().as_secs(), 1);
     });
@@ -249,7 +243,7 @@ fn a_request_that_is_not_to_be_forwarded_waits_for_a_leader() {
 const KILLS: u64 = 12;
 
 /// Writes `bytes` to one of a few keys, and returns whether that was done at once.
-async fn fill(host: &Host, number: usize, bytes: usize) -> Result<(), String> {
+async fn write_bytes(host: &SimHost, number: usize, bytes: usize) -> Result<(), String> {
     let key = Key::try_from(Bytes::from(format!("key {}", number % 50))).expect("it is short");
     let value = Value::try_from(Bytes::from(vec![7; bytes])).expect("the value is short");
     let put = WriteRequest::from(KeyCommand::Put { key, value, ttl: None });
@@ -257,8 +251,7 @@ async fn fill(host: &Host, number: usize, bytes: usize) -> Result<(), String> {
     written.map(drop).map_err(|error| format!("write {number}: {error:?}"))
 }
 
-/// Returns how far a host's replica of the shard has come.
-fn applied(host: &Host) -> Option<LogPosition> {
+fn applied_position(host: &SimHost) -> Option<LogPosition> {
     host.node.inner.replicas.get(SHARD).and_then(|shard| shard.content().position)
 }
 
@@ -267,20 +260,20 @@ fn slow_follower_does_not_stop_writes_and_catches_up_later() {
     with_hosts(0, |mut hosts, fabric| async move {
         let log_memory_bytes_max = Some(4 * ENTRY_BYTES_MAX as u64);
         for host in 0..3 {
-            let odd = Oddity { log_memory_bytes_max, ..Oddity::default() };
-            hosts.push(start_new(&fabric, host, odd).await);
+            let odd = SimHostOptions { log_memory_bytes_max, ..SimHostOptions::default() };
+            hosts.push(start_fresh_host(&fabric, host, odd).await);
         }
-        let (leader, slow) = founded(&hosts).await;
+        let (leader, slow) = bootstrap_one_shard(&hosts).await;
         sleep(PATIENCE).await;
         for other in (0..3).filter(|other| *other != slow) {
-            fabric.narrow(&format!("m{other}"), &format!("m{slow}"), Some(700_000));
+            fabric.set_link_bandwidth(&format!("m{other}"), &format!("m{slow}"), Some(700_000));
         }
         // 3.2 MB/s, for twelve seconds.
         let started = Instant::now();
         let (failed, written) = (Mutex::new(Vec::new()), AtomicUsize::new(0));
         let client = async |client: usize| {
             for number in 0..150 {
-                if let Err(error) = fill(&hosts[leader], client + 8 * number, 32_000).await {
+                if let Err(error) = write_bytes(&hosts[leader], client + 8 * number, 32_000).await {
                     failed.lock().expect("nobody panics").push((started.elapsed(), error));
                 } else {
                     written.fetch_add(1, Ordering::Relaxed);
@@ -294,28 +287,23 @@ fn slow_follower_does_not_stop_writes_and_catches_up_later() {
         assert!(started.elapsed() < Duration::from_secs(20), "{:?}", started.elapsed());
         let ended = Instant::now();
         let caught_up = timeout(Duration::from_secs(30), async {
-            while applied(&hosts[slow]) != applied(&hosts[leader]) {
+            while applied_position(&hosts[slow]) != applied_position(&hosts[leader]) {
                 sleep(Duration::from_millis(10)).await;
             }
         });
-        assert!(
-            caught_up.await.is_ok(),
-            "{:?} {:?}",
-            applied(&hosts[slow]),
-            applied(&hosts[leader])
-        );
+        assert!(caught_up.await.is_ok(), "{:?} {:?}", applied_position(&hosts[slow]), applied_position(&hosts[leader]));
         println!("caught up in {:?}", ended.elapsed());
     });
 }
 
 /// Reads and writes through all hosts, and checks that nobody is deposed meanwhile.
-async fn serves(hosts: &[Host]) {
+async fn assert_all_hosts_serve(hosts: &[SimHost]) {
     let term = || hosts[0].node.inner.replicas.get(SHARD).expect("it is open").leadership().term;
     let before = term();
     for round in 0..15 {
         for host in hosts {
-            fill(host, round, 100).await.expect("it serves");
-            get(host, &format!("key {}", round % 50)).await.expect("it was just written");
+            write_bytes(host, round, 100).await.expect("it serves");
+            get_value(host, &format!("key {}", round % 50)).await.expect("it was just written");
         }
         sleep(Duration::from_millis(500)).await;
     }
@@ -323,63 +311,59 @@ async fn serves(hosts: &[Host]) {
 }
 
 #[test]
-fn a_round_trip_of_a_hundred_milliseconds_is_carried() {
+fn cluster_stays_stable_with_a_100_ms_round_trip() {
     with_hosts(3, |hosts, fabric| async move {
-        let (leader, other) = founded(&hosts).await;
+        let (leader, other) = bootstrap_one_shard(&hosts).await;
         sleep(PATIENCE).await;
         let way = Duration::from_millis(50);
         fabric.set_latency(way, way);
         sleep(PATIENCE).await;
-        serves(&hosts).await;
+        assert_all_hosts_serve(&hosts).await;
         for peer in hosts[other].node.inner.ctx.transport().peers() {
             let round_trip = peer.round_trip().expect("it was measured");
             assert!((2 * way..3 * way).contains(&round_trip), "{round_trip:?}");
         }
         let killed = Instant::now();
         hosts[leader].node.halt().await;
-        fill(&hosts[other], 1, 100).await.expect_err("a lease must end first");
-        while fill(&hosts[other], 1, 100).await.is_err() {}
+        write_bytes(&hosts[other], 1, 100).await.expect_err("a lease must end first");
+        while write_bytes(&hosts[other], 1, 100).await.is_err() {}
         assert!(killed.elapsed() < Duration::from_secs(2), "{:?}", killed.elapsed());
     });
 }
 
 #[test]
-fn a_killed_leader_is_soon_replaced_by_one_that_stays() {
+fn killed_leader_is_soon_replaced_by_a_stable_one() {
     with_hosts(3, |mut hosts, fabric| async move {
-        founded(&hosts).await;
+        bootstrap_one_shard(&hosts).await;
         let mut gaps_ms = Vec::new();
-        for round in 0..crate::rounds(KILLS) {
+        for round in 0..crate::test_rounds(KILLS) {
             hosts.iter().for_each(|host| host.disk.set_sync_latency(Duration::from_millis(10)));
             sleep(Duration::from_millis(3_000 + 37 * round)).await;
-            let leads =
-                |host: &Host| host.node.inner.replicas.get(SHARD).expect("it is open").leads();
+            let leads = |host: &SimHost| host.node.inner.replicas.get(SHARD).expect("it is open").is_leader();
             let leader = hosts.iter().position(leads).expect("somebody leads");
             let killed = Instant::now();
-            let disk = hosts.remove(leader).stop().await;
-            fill(&hosts[0], 0, 100).await.ok();
-            while fill(&hosts[0], 0, 100).await.is_err() {}
+            let disk = hosts.remove(leader).crash().await;
+            write_bytes(&hosts[0], 0, 100).await.ok();
+            while write_bytes(&hosts[0], 0, 100).await.is_err() {}
             gaps_ms.push(killed.elapsed().as_millis());
-            let back = start_on(&fabric, leader, disk, &address(leader)).await;
+            let back = start_host_on_disk(&fabric, leader, disk, &host_address(leader)).await;
             hosts.insert(leader, back.expect("it starts again"));
         }
         gaps_ms.sort();
         println!("{gaps_ms:?}");
-        assert!(
-            gaps_ms[gaps_ms.len() / 2] <= 700 && gaps_ms[gaps_ms.len() - 1] <= 1_000,
-            "{gaps_ms:?}"
-        );
+        assert!(gaps_ms[gaps_ms.len() / 2] <= 700 && gaps_ms[gaps_ms.len() - 1] <= 1_000, "{gaps_ms:?}");
     });
 }
 
 #[test]
 fn a_killed_leader_is_replaced_on_slow_disks_too() {
     with_hosts(3, |mut hosts, _fabric| async move {
-        let (leader, _) = founded(&hosts).await;
+        let (leader, _) = bootstrap_one_shard(&hosts).await;
         sleep(PATIENCE).await;
-        hosts.remove(leader).stop().await;
+        hosts.remove(leader).crash().await;
         hosts.iter().for_each(|host| host.disk.set_sync_latency(Duration::from_millis(250)));
         let killed = Instant::now();
-        while fill(&hosts[0], 0, 100).await.is_err() {
+        while write_bytes(&hosts[0], 0, 100).await.is_err() {
             let gap = killed.elapsed();
             assert!(gap < Duration::from_secs(10), "the followers undo each other's elections");
         }
@@ -388,55 +372,51 @@ fn a_killed_leader_is_replaced_on_slow_disks_too() {
 
 #[test]
 fn key_wait_wakes_at_any_replica_only_on_changes_of_its_key() {
-    with_cluster([LEASE; 3], |[a, b, _c], _fabric| async move {
-        let place = |machine: &Machine| match machine.node().wait_for(&key()) {
-            Ok(Waiting::Here(place)) => place,
+    with_lease_cluster([LEASE; 3], |[a, b, _c], _fabric| async move {
+        let place = |machine: &RestartableHost| match machine.node().register_key_wait(&test_key()) {
+            Ok(Waiting::Local(place)) => place,
             other => panic!("it has a replica: {other:?}"),
         };
-        let woken = async |place: &KeyWait| {
-            let woken = timeout(Duration::from_secs(1), place.woken()).await;
+        let woken = async |place: &KeyWaitRegistration| {
+            let woken = timeout(Duration::from_secs(1), place.changed()).await;
             woken.is_ok()
         };
         let places = [place(&a), place(&b), place(&b)];
         let write = async |command: WriteRequest| {
             a.node().write(command, Instant::now() + PATIENCE).await.expect("it leads");
         };
-        write(put("other", 1)).await;
+        write(put_command("other", 1)).await;
         for place in &places {
             assert!(!woken(place).await, "another key changed");
         }
-        write(put("key", 1)).await;
+        write(put_command("key", 1)).await;
         for place in &places {
             assert!(woken(place).await, "it changed");
             assert!(!woken(place).await, "once");
         }
-        write(WriteRequest::single(
-            KeyCommand::Delete(key()),
-            Some(Predicate::RevisionIs(Revision(0))),
-        ))
-        .await;
+        write(WriteRequest::single(KeyCommand::Delete(test_key()), Some(Predicate::RevisionIs(Revision(0))))).await;
         assert!(!woken(&places[1]).await, "nothing came of it");
-        write(KeyCommand::Delete(key()).into()).await;
+        write(KeyCommand::Delete(test_key()).into()).await;
         assert!(woken(&places[1]).await, "it is gone");
         let transaction =
-            WriteRequest::transaction(Vec::new(), put("key", 2).commands.into_vec(), Vec::new(), 0);
+            WriteRequest::transaction(Vec::new(), put_command("key", 2).commands.into_vec(), Vec::new(), 0);
         write(transaction).await;
         assert!(woken(&places[1]).await, "it is back");
     });
 }
 
 #[test]
-fn as_many_may_wait_at_a_node_whatever_shards_their_keys_are_in() {
+fn key_waiter_limit_is_per_node_regardless_of_shard() {
     with_hosts(3, |hosts, _fabric| async move {
-        hosts[0].init(&[0, 1, 2]).await.expect("all are free");
-        hosts[1].whole(6).await;
+        hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
+        hosts[1].wait_for_all_replicas(6).await;
         let wait = |number: usize| {
             let key = Key::try_from(Bytes::from(format!("key {number}"))).expect("short");
-            hosts[1].node.wait_for(&key)
+            hosts[1].node.register_key_wait(&key)
         };
         let places: Vec<_> = (0..limits::KEY_WAITS_MAX).map(wait).collect();
-        assert!(places.iter().all(|place| matches!(place, Ok(Waiting::Here(_)))));
-        let bound = RequestError::NotApplied(Refusal::Overloaded { bound: Bound::KeyWaits });
+        assert!(places.iter().all(|place| matches!(place, Ok(Waiting::Local(_)))));
+        let bound = RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimit::KeyWaits });
         for number in 0..20 {
             assert_eq!(wait(number).expect_err("the lines are full"), bound);
         }
@@ -446,19 +426,19 @@ fn as_many_may_wait_at_a_node_whatever_shards_their_keys_are_in() {
 }
 
 #[test]
-fn a_replica_that_has_halted_sends_who_would_wait_to_the_leader() {
-    with_cluster([LEASE; 3], |[a, b, _c], _fabric| async move {
+fn halted_replica_redirects_key_waiters_to_the_leader() {
+    with_lease_cluster([LEASE; 3], |[a, b, _c], _fabric| async move {
         b.shard().stop().await;
-        match b.node().wait_for(&key()) {
-            Ok(Waiting::Elsewhere(there)) => assert_eq!(there.node, a.node().inner.ctx.me()),
+        match b.node().register_key_wait(&test_key()) {
+            Ok(Waiting::Redirect(there)) => assert_eq!(there.node, a.node().inner.ctx.node_id()),
             other => panic!("nobody would be woken there: {other:?}"),
         }
     });
 }
 
 #[test]
-fn a_write_that_times_out_in_the_queue_blames_the_load() {
-    with_cluster([LEASE; 3], |[a, b, c], _| async move {
+fn write_that_times_out_in_the_queue_is_refused_as_overloaded() {
+    with_lease_cluster([LEASE; 3], |[a, b, c], _| async move {
         for machine in [&a, &b, &c] {
             machine.disk.set_sync_latency(Duration::from_millis(100));
         }
@@ -468,7 +448,7 @@ fn a_write_that_times_out_in_the_queue_blames_the_load() {
         });
         let stages = first.expect("it is stored").stages.expect("its leader was asked");
         assert!(stages.queue < stages.commit, "{stages:?}");
-        let overloaded = RequestError::NotApplied(Refusal::Overloaded { bound: Bound::Proposals });
+        let overloaded = RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimit::Proposals });
         assert_eq!(second, Err(overloaded));
     });
 }

@@ -8,30 +8,30 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_codec::types::{ClusterId, Epoch, GroupId, Key, LogPosition, NodeId, ShardId, Value};
-use steadfast_state::entry::meta::Phase;
+use steadfast_codec::types::{ClusterId, GroupId, Key, LogPosition, MapEpoch, NodeId, ShardId, Value};
+use steadfast_state::entry::meta::GroupPhase;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{KeyCommand, Predicate, WriteRequest};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::membership::changes;
 use crate::node::api::{
-    Consistency, InitAnswer, InitError, InitRequest, Redirect, Refusal, RequestError, Route,
-    ShardResponse,
+    BootstrapError, BootstrapRequest, BootstrapResponse, ForwardingMode, ReadConsistency, Redirect, RequestError,
+    RequestRefusal, ShardResponse,
 };
 use crate::node::*;
 use crate::service::Node;
 use crate::snapshot::{
-    Manifest, PlainSnapshots, SnapshotError, SnapshotReader, SnapshotWriter, Snapshots, Thread,
+    DiskThread, PlainSnapshotStore, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore, SnapshotWriter,
 };
 use crate::sys::clock::SimClock;
 use crate::sys::disk::{Disk, SimDisk};
-use crate::sys::net::Address;
-use crate::sys::net::sim::Fabric;
-use crate::sys::runtime::{self, Threads};
-use crate::transport::bootstrap::{Claim, Verdict};
-use crate::transport::frame::{Kind, Reason};
-use crate::transport::link::NoAnswer;
+use crate::sys::net::PeerAddress;
+use crate::sys::net::sim::SimNetwork;
+use crate::sys::runtime::{self, RuntimeThreads};
+use crate::transport::bootstrap::{BootstrapClaim, ClaimResponse};
+use crate::transport::frame::{PeerRefusalReason, PeerRequestKind};
+use crate::transport::link::PeerResponseError;
 
 mod bootstrap;
 mod channels;
@@ -49,33 +49,32 @@ mod stale;
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
-pub(crate) struct Host {
+pub(crate) struct SimHost {
     disk: SimDisk,
     /// Lives for as long as anything of the node does.
     life: Weak<dyn Disk>,
-    unreadable: Unreadable,
+    unreadable: UnreadableShardSetting,
     /// Whether its disk refuses to remove snapshots.
     keeps_snapshots: Arc<AtomicBool>,
-    writers: Arc<Writers>,
+    writers: Arc<SnapshotWriterCounter>,
     pub(crate) node: Node,
 }
 
 /// The shard whose snapshots cannot be read, and what the disk says instead.
-type Unreadable = Arc<Mutex<Option<(ShardId, io::ErrorKind)>>>;
+type UnreadableShardSetting = Arc<Mutex<Option<(ShardId, io::ErrorKind)>>>;
 
 /// Snapshots that others can overtake, as they can on a real disk, and one shard's of which may
 /// be out of reach.
 #[derive(Debug)]
-struct Aside {
-    plain: PlainSnapshots,
-    unreadable: Unreadable,
+struct FaultySnapshotStore {
+    plain: PlainSnapshotStore,
+    unreadable: UnreadableShardSetting,
     keeps: Arc<AtomicBool>,
-    writers: Arc<Writers>,
+    writers: Arc<SnapshotWriterCounter>,
 }
 
-/// Who writes snapshots.
 #[derive(Debug, Default)]
-struct Writers {
+struct SnapshotWriterCounter {
     /// How many write now, and how many did at once at most.
     counts: Mutex<(usize, usize)>,
     more: Condvar,
@@ -83,42 +82,42 @@ struct Writers {
     patience: Duration,
 }
 
-impl Writers {
-    fn enter(self: &Arc<Self>) -> Writing {
+impl SnapshotWriterCounter {
+    fn enter(self: &Arc<Self>) -> SnapshotWriterGuard {
         let mut counts = self.counts.lock().expect("nobody panics");
         counts.0 += 1;
         counts.1 = counts.1.max(counts.0);
         self.more.notify_all();
         let alone = self.more.wait_timeout_while(counts, self.patience, |counts| counts.1 < 2);
         drop(alone.expect("nobody panics"));
-        Writing(Arc::clone(self))
+        SnapshotWriterGuard(Arc::clone(self))
     }
 
-    fn most_at_once(&self) -> usize {
+    fn max_concurrent(&self) -> usize {
         self.counts.lock().expect("nobody panics").1
     }
 }
 
 #[derive(Debug)]
-struct Writing(Arc<Writers>);
+struct SnapshotWriterGuard(Arc<SnapshotWriterCounter>);
 
-impl Drop for Writing {
+impl Drop for SnapshotWriterGuard {
     fn drop(&mut self) {
         self.0.counts.lock().expect("nobody panics").0 -= 1;
     }
 }
 
-struct CountedWriter {
+struct CountedSnapshotWriter {
     writer: Box<dyn SnapshotWriter>,
-    writing: Writing,
+    writing: SnapshotWriterGuard,
 }
 
-impl SnapshotWriter for CountedWriter {
-    fn chunk(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.writer.chunk(bytes)
+impl SnapshotWriter for CountedSnapshotWriter {
+    fn write_chunk(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.writer.write_chunk(bytes)
     }
 
-    fn publish(self: Box<Self>, manifest: &Manifest) -> io::Result<bool> {
+    fn publish(self: Box<Self>, manifest: &SnapshotManifest) -> io::Result<bool> {
         let Self { writer, writing } = *self;
         let published = writer.publish(manifest);
         drop(writing);
@@ -126,13 +125,13 @@ impl SnapshotWriter for CountedWriter {
     }
 }
 
-impl Snapshots for Aside {
-    fn thread(&self) -> Thread {
-        Thread::Blocking
+impl SnapshotStore for FaultySnapshotStore {
+    fn blocking_thread(&self) -> DiskThread {
+        DiskThread::Blocking
     }
 
-    fn clean(&self) -> io::Result<()> {
-        self.plain.clean()
+    fn remove_unpublished(&self) -> io::Result<()> {
+        self.plain.remove_unpublished()
     }
 
     fn list(&self, group: GroupId) -> io::Result<Vec<LogPosition>> {
@@ -145,18 +144,14 @@ impl Snapshots for Aside {
         self.plain.list(group)
     }
 
-    fn write(&self, group: GroupId, position: LogPosition) -> io::Result<Box<dyn SnapshotWriter>> {
+    fn create_writer(&self, group: GroupId, position: LogPosition) -> io::Result<Box<dyn SnapshotWriter>> {
         let writing = self.writers.enter();
-        let writer = self.plain.write(group, position)?;
-        Ok(Box::new(CountedWriter { writer, writing }))
+        let writer = self.plain.create_writer(group, position)?;
+        Ok(Box::new(CountedSnapshotWriter { writer, writing }))
     }
 
-    fn read(
-        &self,
-        group: GroupId,
-        position: LogPosition,
-    ) -> Result<Box<dyn SnapshotReader>, SnapshotError> {
-        self.plain.read(group, position)
+    fn open_reader(&self, group: GroupId, position: LogPosition) -> Result<Box<dyn SnapshotReader>, SnapshotError> {
+        self.plain.open_reader(group, position)
     }
 
     fn remove(&self, group: GroupId, position: LogPosition) -> io::Result<()> {
@@ -167,41 +162,39 @@ impl Snapshots for Aside {
     }
 }
 
-fn address(host: usize) -> Address {
-    Address(format!("m{host}:7401"))
+fn host_address(host: usize) -> PeerAddress {
+    PeerAddress(format!("m{host}:7401"))
 }
 
-pub(crate) fn request(hosts: &[usize]) -> InitRequest {
-    InitRequest { nodes: hosts.iter().copied().map(address).collect(), shards: 6, replicas: 3 }
+pub(crate) fn bootstrap_request(hosts: &[usize]) -> BootstrapRequest {
+    BootstrapRequest { nodes: hosts.iter().copied().map(host_address).collect(), shards: 6, replicas: 3 }
 }
 
-pub(crate) async fn start(fabric: &Fabric, host: usize) -> Host {
+pub(crate) async fn start_host(fabric: &SimNetwork, host: usize) -> SimHost {
     let disk = SimDisk::new(host as u64);
     disk.create_dir_all(Path::new("/data")).expect("there is room");
     disk.sync_dir(Path::new("/")).expect("there is room");
-    let started = start_on(fabric, host, disk, &address(host)).await;
+    let started = start_host_on_disk(fabric, host, disk, &host_address(host)).await;
     started.expect("it starts")
 }
 
-async fn start_on(
-    fabric: &Fabric,
+async fn start_host_on_disk(
+    fabric: &SimNetwork,
     host: usize,
     sim: SimDisk,
-    advertise: &Address,
-) -> Result<Host, StartError> {
-    start_odd(fabric, host, sim, advertise, Oddity::default()).await
+    advertise: &PeerAddress,
+) -> Result<SimHost, NodeStartError> {
+    start_host_with_options(fabric, host, sim, advertise, SimHostOptions::default()).await
 }
 
-/// Starts a host whose disk is new.
-async fn start_new(fabric: &Fabric, host: usize, odd: Oddity) -> Host {
+async fn start_fresh_host(fabric: &SimNetwork, host: usize, odd: SimHostOptions) -> SimHost {
     let disk = SimDisk::new(host as u64);
     disk.create_dir_all(Path::new("/data")).expect("there is room");
-    start_odd(fabric, host, disk, &address(host), odd).await.expect("it starts")
+    start_host_with_options(fabric, host, disk, &host_address(host), odd).await.expect("it starts")
 }
 
-/// What is out of the ordinary at a host.
 #[derive(Clone, Copy, Debug, Default)]
-struct Oddity {
+struct SimHostOptions {
     /// The shard whose snapshots cannot be read, and what the disk says.
     unreadable: Option<(ShardId, io::ErrorKind)>,
     memory_bytes_max: Option<u64>,
@@ -217,10 +210,10 @@ struct Oddity {
     writers_patience: Duration,
 }
 
-impl Oddity {
-    fn settings(self) -> Settings {
-        let default = Settings::default();
-        Settings {
+impl SimHostOptions {
+    fn to_settings(self) -> NodeSettings {
+        let default = NodeSettings::default();
+        NodeSettings {
             segment_bytes: 1 << 20,
             memory_bytes_max: self.memory_bytes_max,
             log_memory_bytes_max: self.log_memory_bytes_max.unwrap_or(default.log_memory_bytes_max),
@@ -229,29 +222,29 @@ impl Oddity {
     }
 }
 
-async fn start_odd(
-    fabric: &Fabric,
+async fn start_host_with_options(
+    fabric: &SimNetwork,
     host: usize,
     sim: SimDisk,
-    advertise: &Address,
-    odd: Oddity,
-) -> Result<Host, StartError> {
-    let Oddity { unreadable, seeds, writers_patience: patience, .. } = odd;
-    let unreadable = Unreadable::new(Mutex::new(unreadable));
+    advertise: &PeerAddress,
+    odd: SimHostOptions,
+) -> Result<SimHost, NodeStartError> {
+    let SimHostOptions { unreadable, seeds, writers_patience: patience, .. } = odd;
+    let unreadable = UnreadableShardSetting::new(Mutex::new(unreadable));
     let keeps_snapshots = Arc::new(AtomicBool::new(false));
-    let writers = Arc::new(Writers { patience, ..Writers::default() });
+    let writers = Arc::new(SnapshotWriterCounter { patience, ..SnapshotWriterCounter::default() });
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());
     let life = Arc::downgrade(&disk);
     // As the server does: not on the thread that serves.
-    let open = || PlainSnapshots::open(Arc::clone(&disk), Path::new("/data/snapshots"));
+    let open = || PlainSnapshotStore::open(Arc::clone(&disk), Path::new("/data/snapshots"));
     let plain = std::thread::scope(|scope| scope.spawn(open).join().expect("no panic"));
     let plain = plain.expect("there is room");
-    let seams = Seams {
-        threads: Threads::default(),
+    let seams = NodeIo {
+        threads: RuntimeThreads::default(),
         clock: Arc::new(SimClock::new(1_800_000_000_000)),
         disk,
-        net: Arc::new(fabric.host(&format!("m{host}"))),
-        snapshots: Arc::new(Aside {
+        net: Arc::new(fabric.host_network(&format!("m{host}"))),
+        snapshots: Arc::new(FaultySnapshotStore {
             plain,
             unreadable: Arc::clone(&unreadable),
             keeps: Arc::clone(&keeps_snapshots),
@@ -260,32 +253,27 @@ async fn start_odd(
     };
     let config = NodeConfig {
         data: PathBuf::from("/data"),
-        peer_listen: address(host),
+        peer_listen: host_address(host),
         peer_advertise: advertise.clone(),
         http_advertise: format!("http://m{host}:7301"),
-        seeds: seeds.iter().copied().map(address).collect(),
-        zone: (!odd.is_silent_of_zone)
-            .then(|| odd.zone.map_or_else(|| format!("z{host}"), str::to_owned)),
+        seeds: seeds.iter().copied().map(host_address).collect(),
+        zone: (!odd.is_silent_of_zone).then(|| odd.zone.map_or_else(|| format!("z{host}"), str::to_owned)),
         token: Default::default(),
-        settings: odd.settings(),
+        settings: odd.to_settings(),
     };
     let node = Node::start(config, seams).await?;
-    Ok(Host { disk: sim, life, unreadable, keeps_snapshots, writers, node })
+    Ok(SimHost { disk: sim, life, unreadable, keeps_snapshots, writers, node })
 }
 
 /// Runs `test` with as many hosts.
-pub(crate) fn with_hosts<F: Future<Output = ()>>(
-    count: usize,
-    test: impl FnOnce(Vec<Host>, Fabric) -> F,
-) {
-    with_hosts_of(1, count, test);
+pub(crate) fn with_hosts<F: Future<Output = ()>>(count: usize, test: impl FnOnce(Vec<SimHost>, SimNetwork) -> F) {
+    with_seeded_hosts(1, count, test);
 }
 
-/// Like [`with_hosts`], with other chances.
-fn with_hosts_of<F: Future<Output = ()>>(
+fn with_seeded_hosts<F: Future<Output = ()>>(
     seed: u64,
     count: usize,
-    test: impl FnOnce(Vec<Host>, Fabric) -> F,
+    test: impl FnOnce(Vec<SimHost>, SimNetwork) -> F,
 ) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -293,31 +281,31 @@ fn with_hosts_of<F: Future<Output = ()>>(
         .build()
         .expect("a runtime needs nothing");
     runtime.block_on(runtime::with_seed(seed, async {
-        let fabric = Fabric::new(seed);
+        let fabric = SimNetwork::new(seed);
         let mut hosts = Vec::new();
         for host in 0..count {
-            hosts.push(start(&fabric, host).await);
+            hosts.push(start_host(&fabric, host).await);
         }
         test(hosts, fabric).await;
     }));
 }
 
 /// The claim of `host` for a cluster of `hosts`.
-fn claim(cluster: u128, host: usize, hosts: &[usize]) -> Claim {
+fn claim_for_host(cluster: u128, host: usize, hosts: &[usize]) -> BootstrapClaim {
     let place = hosts.iter().position(|it| *it == host).expect("it is one of them");
-    let nodes: Vec<_> = (1..).map(NodeId).zip(hosts.iter().copied().map(address)).collect();
-    Claim { cluster: ClusterId(cluster), node: nodes[place].0, nodes, shards: 6, replicas: 3 }
+    let nodes: Vec<_> = (1..).map(NodeId).zip(hosts.iter().copied().map(host_address)).collect();
+    BootstrapClaim { cluster: ClusterId(cluster), node: nodes[place].0, nodes, shards: 6, replicas: 3 }
 }
 
-impl Host {
+impl SimHost {
     /// Stops at once and starts again on what its disk then holds.
-    async fn restart(self, fabric: &Fabric, host: usize) -> Self {
-        let disk = self.stop().await;
-        start_on(fabric, host, disk, &address(host)).await.expect("it starts again")
+    async fn crash_and_restart(self, fabric: &SimNetwork, host: usize) -> Self {
+        let disk = self.crash().await;
+        start_host_on_disk(fabric, host, disk, &host_address(host)).await.expect("it starts again")
     }
 
     /// Stops at once. What was not synced is lost.
-    async fn stop(self) -> SimDisk {
+    async fn crash(self) -> SimDisk {
         let Self { life, node, disk, .. } = self;
         node.halt().await;
         drop(node);
@@ -331,41 +319,39 @@ impl Host {
         disk
     }
 
-    /// Returns the groups that the log here knows of.
-    fn groups(&self) -> Vec<GroupId> {
-        self.node.inner.ctx.directory.wal().groups()
+    fn wal_groups(&self) -> Vec<GroupId> {
+        self.node.inner.ctx.directory.wal().group_ids()
     }
 
     /// Waits until the node is ready and has a replica of each of `shards` and of the meta shard.
-    async fn whole(&self, shards: usize) {
-        self.ready().await;
+    async fn wait_for_all_replicas(&self, shards: usize) {
+        self.wait_until_ready().await;
         let whole = timeout(PATIENCE, async {
             while self.node.status().shards.len() <= shards {
                 sleep(Duration::from_millis(10)).await;
             }
         });
         whole.await.expect("it opens them");
-        self.ready().await;
+        self.wait_until_ready().await;
     }
 
-    /// Waits until the node is ready.
-    async fn ready(&self) {
+    async fn wait_until_ready(&self) {
         let ready = timeout(PATIENCE, async {
-            while self.node.unready().is_some() {
+            while self.node.why_not_ready().is_some() {
                 sleep(Duration::from_millis(10)).await;
             }
         });
-        assert!(ready.await.is_ok(), "not ready: {:?}", self.node.unready());
+        assert!(ready.await.is_ok(), "not ready: {:?}", self.node.why_not_ready());
     }
 
     /// Is claimed by a coordinator that then goes away.
-    async fn take(&self, claim: &Claim) {
+    async fn accept_claim(&self, claim: &BootstrapClaim) {
         let verdict = self.node.inner.bootstrap.handle_claim(claim.encode()).await;
-        assert_eq!(verdict.expect("it is answered"), Verdict::Done);
+        assert_eq!(verdict.expect("it is answered"), ClaimResponse::Done);
     }
 
-    async fn init(&self, hosts: &[usize]) -> Result<InitAnswer, InitError> {
-        self.node.init(request(hosts), Instant::now() + PATIENCE).await
+    async fn bootstrap(&self, hosts: &[usize]) -> Result<BootstrapResponse, BootstrapError> {
+        self.node.init_cluster(bootstrap_request(hosts), Instant::now() + PATIENCE).await
     }
 
     async fn put(&self, number: usize) -> Result<ShardResponse<WriteResult>, RequestError> {
@@ -375,8 +361,8 @@ impl Host {
         self.node.write(put, Instant::now() + PATIENCE).await
     }
 
-    async fn has_failed(&self) -> Option<String> {
-        timeout(Duration::from_millis(1), self.node.failed()).await.ok()
+    async fn failure_reason(&self) -> Option<String> {
+        timeout(Duration::from_millis(1), self.node.wait_for_failure()).await.ok()
     }
 }
 
@@ -384,37 +370,36 @@ impl Host {
 const SHARD: ShardId = ShardId(1);
 
 /// Creates a cluster with one data shard. Returns the indexes of its leader and of a follower.
-async fn founded(hosts: &[Host]) -> (usize, usize) {
+async fn bootstrap_one_shard(hosts: &[SimHost]) -> (usize, usize) {
     let all: Vec<usize> = (0..hosts.len()).collect();
-    let one = InitRequest { shards: 1, ..request(&all) };
-    let answer = hosts[0].node.init(one, Instant::now() + PATIENCE).await;
-    answer.expect("all are free");
-    let leads =
-        |host: &&Host| host.node.inner.replicas.get(SHARD).is_some_and(|shard| shard.leads());
+    let one = BootstrapRequest { shards: 1, ..bootstrap_request(&all) };
+    let response = hosts[0].node.init_cluster(one, Instant::now() + PATIENCE).await;
+    response.expect("all are free");
+    let leads = |host: &&SimHost| host.node.inner.replicas.get(SHARD).is_some_and(|shard| shard.is_leader());
     let leader = hosts.iter().position(|host| leads(&host)).expect("founding elects one");
     (leader, (leader + 1) % hosts.len())
 }
 
-pub(crate) fn put(name: &str, value: usize) -> WriteRequest {
+pub(crate) fn put_command(name: &str, value: usize) -> WriteRequest {
     let key = Key::try_from(Bytes::from(name.to_owned())).expect("the key is short");
     let value = Value::try_from(Bytes::from(value.to_string())).expect("the value is short");
     WriteRequest::from(KeyCommand::Put { key, value, ttl: None })
 }
 
-async fn get(host: &Host, name: &str) -> Option<Bytes> {
+async fn get_value(host: &SimHost, name: &str) -> Option<Bytes> {
     let key = Key::try_from(Bytes::from(name.to_owned())).expect("the key is short");
     let deadline = Instant::now() + PATIENCE;
-    let read = host.node.get(key, Consistency::Linearizable, deadline).await;
-    read.expect("it is read").body.map(|found| found.value().expect("a value").clone().into_bytes())
+    let read = host.node.get(key, ReadConsistency::Linearizable, deadline).await;
+    read.expect("it is read").body.map(|found| found.string_value().expect("a value").clone().into_bytes())
 }
 
 /// All groups of a cluster with so many shards beside the meta shard.
-fn groups(shards: u32) -> Vec<GroupId> {
-    (0..=shards).map(ShardId).map(GroupId::first).collect()
+fn all_group_ids(shards: u32) -> Vec<GroupId> {
+    (0..=shards).map(ShardId).map(GroupId::first_attempt).collect()
 }
 
 /// Stores keys through every host until every shard has some, and checks where they went.
-async fn every_shard_serves(hosts: &[Host], shards: u32) {
+async fn assert_every_shard_serves(hosts: &[SimHost], shards: u32) {
     let mut met = std::collections::BTreeSet::new();
     for number in 0..10 * shards as usize {
         let host = &hosts[number % hosts.len()];

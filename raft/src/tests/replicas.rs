@@ -3,34 +3,34 @@
 use futures_util::future::join_all;
 use rustix::io::Errno;
 use steadfast_codec::limits::ENTRY_BYTES_MAX;
-use steadfast_codec::types::{ReplicaId, Role};
+use steadfast_codec::types::{ReplicaId, ReplicaRole};
 
 use super::*;
-use crate::node::replicas::snapshot::SnapshotFailure;
-use crate::sys::disk::sim::Refused;
+use crate::node::replicas::snapshot::SnapshotRequestError;
+use crate::sys::disk::sim::SimDiskRefusal;
 use crate::sys::runtime::watch;
-use crate::transport::exchange::Eligibility;
+use crate::transport::exchange::LeaderEligibility;
 
-impl Host {
+impl SimHost {
     /// Waits until the host says that it is not ready, in these words.
-    async fn unready_for(&self, words: &str) -> String {
+    async fn wait_for_unready_reason(&self, words: &str) -> String {
         let said = timeout(PATIENCE, async {
             loop {
-                match self.node.unready() {
+                match self.node.why_not_ready() {
                     Some(why) if why.contains(words) => return why,
                     Some(_) | None => sleep(Duration::from_millis(10)).await,
                 }
             }
         });
-        said.await.unwrap_or_else(|_| panic!("not {words}: {:?}", self.node.unready()))
+        said.await.unwrap_or_else(|_| panic!("not {words}: {:?}", self.node.why_not_ready()))
     }
 }
 
-/// Founds a cluster of six shards on three hosts, the last of which then starts with `odd`.
-async fn with_an_odd_one(hosts: &mut Vec<Host>, fabric: &Fabric, odd: Oddity) {
-    hosts[0].init(&[0, 1, 2]).await.expect("all are free");
-    let disk = hosts.remove(2).stop().await;
-    let started = start_odd(fabric, 2, disk, &address(2), odd).await;
+/// Bootstraps a cluster of six shards on three hosts, the last of which then starts with `odd`.
+async fn bootstrap_with_odd_host(hosts: &mut Vec<SimHost>, fabric: &SimNetwork, odd: SimHostOptions) {
+    hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
+    let disk = hosts.remove(2).crash().await;
+    let started = start_host_with_options(fabric, 2, disk, &host_address(2), odd).await;
     hosts.push(started.expect("it starts"));
 }
 
@@ -38,37 +38,37 @@ async fn with_an_odd_one(hosts: &mut Vec<Host>, fabric: &Fabric, odd: Oddity) {
 fn one_shard_that_cannot_be_opened_leaves_the_others_alone() {
     with_hosts(3, |mut hosts, fabric| async move {
         let unreadable = Some((ShardId(4), io::ErrorKind::Other));
-        with_an_odd_one(&mut hosts, &fabric, Oddity { unreadable, ..Oddity::default() }).await;
-        hosts[2].unready_for("shard s4").await;
+        bootstrap_with_odd_host(&mut hosts, &fabric, SimHostOptions { unreadable, ..SimHostOptions::default() }).await;
+        hosts[2].wait_for_unready_reason("shard s4").await;
         let status = hosts[2].node.status();
-        let roles = status.shards.iter().map(|it| (it.shard.0, it.role == Role::Halted));
+        let roles = status.shards.iter().map(|it| (it.shard.0, it.role == ReplicaRole::Halted));
         assert!(roles.eq((0..=6).map(|number| (number, number == 4))), "{status:?}");
         // Its keys are served through this node all the same: by the others.
-        every_shard_serves(&hosts[2..], 6).await;
-        assert_eq!(hosts[2].has_failed().await, None);
+        assert_every_shard_serves(&hosts[2..], 6).await;
+        assert_eq!(hosts[2].failure_reason().await, None);
     });
 }
 
 #[test]
-fn a_replica_whose_disk_answers_again_is_opened() {
+fn replica_opens_once_its_disk_recovers() {
     with_hosts(3, |mut hosts, fabric| async move {
         let unreadable = Some((ShardId(4), io::ErrorKind::Other));
-        with_an_odd_one(&mut hosts, &fabric, Oddity { unreadable, ..Oddity::default() }).await;
-        let why = hosts[2].unready_for("shard s4 cannot be opened yet").await;
+        bootstrap_with_odd_host(&mut hosts, &fabric, SimHostOptions { unreadable, ..SimHostOptions::default() }).await;
+        let why = hosts[2].wait_for_unready_reason("shard s4 cannot be opened yet").await;
         assert!(why.contains("check the disk; retrying"), "{why}");
         sleep(Duration::from_secs(5)).await;
-        hosts[2].unready_for("shard s4 cannot be opened yet").await;
+        hosts[2].wait_for_unready_reason("shard s4 cannot be opened yet").await;
         hosts[2].unreadable.lock().expect("nobody panics").take();
         sleep(PATIENCE).await;
-        hosts[2].whole(6).await;
+        hosts[2].wait_for_all_replicas(6).await;
         let statuses = hosts[2].node.status().shards;
-        assert!(statuses.iter().all(|it| it.role != Role::Halted), "{statuses:?}");
-        assert_eq!(hosts[2].groups(), groups(6));
+        assert!(statuses.iter().all(|it| it.role != ReplicaRole::Halted), "{statuses:?}");
+        assert_eq!(hosts[2].wal_groups(), all_group_ids(6));
     });
 }
 
 #[test]
-fn a_replica_that_no_retry_would_open_says_what_to_do() {
+fn permanently_unopenable_replica_reports_advice() {
     let unfit = [
         (io::ErrorKind::Unsupported, "start this node with the build that wrote it"),
         (io::ErrorKind::InvalidData, "start a new node on an empty directory"),
@@ -76,12 +76,13 @@ fn a_replica_that_no_retry_would_open_says_what_to_do() {
     for (kind, advice) in unfit {
         with_hosts(3, |mut hosts, fabric| async move {
             let unreadable = Some((ShardId(4), kind));
-            with_an_odd_one(&mut hosts, &fabric, Oddity { unreadable, ..Oddity::default() }).await;
-            let why = hosts[2].unready_for("shard s4 cannot be opened: ").await;
+            bootstrap_with_odd_host(&mut hosts, &fabric, SimHostOptions { unreadable, ..SimHostOptions::default() })
+                .await;
+            let why = hosts[2].wait_for_unready_reason("shard s4 cannot be opened: ").await;
             assert!(why.contains(advice), "{why}");
             hosts[2].unreadable.lock().expect("nobody panics").take();
             sleep(Duration::from_secs(5)).await;
-            assert_eq!(hosts[2].node.unready(), Some(why), "it is not tried again");
+            assert_eq!(hosts[2].node.why_not_ready(), Some(why), "it is not tried again");
         });
     }
 }
@@ -90,36 +91,37 @@ fn a_replica_that_no_retry_would_open_says_what_to_do() {
 fn the_shards_of_a_node_build_snapshots_one_after_another() {
     with_hosts(2, |mut hosts, fabric| async move {
         let writers_patience = Duration::from_millis(40);
-        hosts.push(start_new(&fabric, 2, Oddity { writers_patience, ..Oddity::default() }).await);
-        hosts[0].init(&[0, 1, 2]).await.expect("all are free");
-        hosts[2].whole(6).await;
-        every_shard_serves(&hosts, 6).await;
+        hosts
+            .push(start_fresh_host(&fabric, 2, SimHostOptions { writers_patience, ..SimHostOptions::default() }).await);
+        hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
+        hosts[2].wait_for_all_replicas(6).await;
+        assert_every_shard_serves(&hosts, 6).await;
         let deadline = Instant::now() + PATIENCE;
         let node = &hosts[2].node;
-        let asked = (0..=6).map(|shard| node.snapshot(ShardId(shard), deadline));
+        let asked = (0..=6).map(|shard| node.take_snapshot(ShardId(shard), deadline));
         for snapshot in join_all(asked).await {
             snapshot.expect("there is room");
         }
-        assert_eq!(hosts[2].writers.most_at_once(), 1);
+        assert_eq!(hosts[2].writers.max_concurrent(), 1);
     });
 }
 
 #[test]
-fn a_snapshot_that_waits_for_its_turn_says_so_and_comes() {
+fn queued_snapshot_is_reported_as_queued_and_taken_later() {
     with_hosts(3, |hosts, _fabric| async move {
-        let (leader, _) = founded(&hosts).await;
+        let (leader, _) = bootstrap_one_shard(&hosts).await;
         let inner = &hosts[leader].node.inner;
-        let turn = inner.replicas.queues().0.pressed().await;
+        let turn = inner.replicas.snapshot_and_read_queues().0.acquire_for_log_pressure().await;
         let deadline = Instant::now() + Duration::from_secs(1);
-        let waits = hosts[leader].node.snapshot(SHARD, deadline).await;
-        assert_eq!(waits, Err(SnapshotFailure::Waiting { shard: SHARD }));
+        let waits = hosts[leader].node.take_snapshot(SHARD, deadline).await;
+        assert_eq!(waits, Err(SnapshotRequestError::StillQueued { shard: SHARD }));
         // The meta shard stops while it waits for the turn after that.
         let meta = inner.replicas.get(ShardId::META).expect("it was founded");
-        meta.ask_snapshot().expect("nobody else asks");
+        meta.request_snapshot().expect("nobody else asks");
         sleep(Duration::from_millis(10)).await;
         meta.stop().await;
         drop(turn);
-        let saved = hosts[leader].node.snapshot(SHARD, Instant::now() + PATIENCE).await;
+        let saved = hosts[leader].node.take_snapshot(SHARD, Instant::now() + PATIENCE).await;
         saved.expect("the turn came");
     });
 }
@@ -128,17 +130,14 @@ fn a_snapshot_that_waits_for_its_turn_says_so_and_comes() {
 fn replaced_replica_is_closed_before_its_log_is_erased() {
     with_hosts(1, |hosts, _fabric| async move {
         let inner = &hosts[0].node.inner;
-        let group = GroupId::first(SHARD);
+        let group = GroupId::first_attempt(SHARD);
         let [first, second] = [1, 2].map(|counter| ReplicaId::new(NodeId(1), counter));
         assert!(inner.replicas.begin_opening(group, first).await.expect("there is room"));
         inner.replicas.finish_opening(group).await;
         // The log is erased, and then the disk fails: what a crash there would leave.
         *hosts[0].unreadable.lock().expect("nobody panics") = Some((SHARD, io::ErrorKind::Other));
         inner.replicas.begin_opening(group, second).await.expect_err("the disk does not answer");
-        assert!(
-            !inner.replicas.begin_opening(group, first).await.expect("there is room"),
-            "it could open again"
-        );
+        assert!(!inner.replicas.begin_opening(group, first).await.expect("there is room"), "it could open again");
         hosts[0].unreadable.lock().expect("nobody panics").take();
         assert!(inner.replicas.begin_opening(group, second).await.expect("there is room"));
     });
@@ -149,49 +148,49 @@ const NOTICED: Duration = Duration::from_secs(3);
 
 /// Real threads: what is looked for is one that serves requests and waits for the disk.
 #[test]
-fn no_thread_that_serves_asks_anything_of_the_disk() {
+fn serving_threads_never_call_the_disk() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.expect("a runtime").block_on(runtime::with_seed(1, async {
-        let fabric = Fabric::new(1);
+        let fabric = SimNetwork::new(1);
         let mut hosts = Vec::new();
         for host in 0..3 {
             let disk = SimDisk::new(host as u64);
             disk.create_dir_all(Path::new("/data")).expect("there is room");
-            disk.block();
-            disk.bar_this_thread();
-            hosts.push(start_on(&fabric, host, disk, &address(host)).await.expect("it starts"));
+            disk.set_blocking();
+            disk.forbid_current_thread();
+            hosts.push(start_host_on_disk(&fabric, host, disk, &host_address(host)).await.expect("it starts"));
         }
-        let (leader, follower) = founded(&hosts).await;
-        let snapshot = hosts[leader].node.snapshot(SHARD, Instant::now() + PATIENCE);
+        let (leader, follower) = bootstrap_one_shard(&hosts).await;
+        let snapshot = hosts[leader].node.take_snapshot(SHARD, Instant::now() + PATIENCE);
         snapshot.await.expect("there is room");
         // As each does every second.
-        hosts[leader].node.inner.ctx.directory.save_memory().await.expect("there is room");
+        hosts[leader].node.inner.ctx.directory.save_peer_history().await.expect("there is room");
 
-        let Host { node, disk, .. } = hosts.remove(follower);
+        let SimHost { node, disk, .. } = hosts.remove(follower);
         node.halt().await;
         drop(node);
-        disk.kill();
-        let again = start_on(&fabric, follower, disk, &address(follower)).await;
+        disk.kill_process();
+        let again = start_host_on_disk(&fabric, follower, disk, &host_address(follower)).await;
         hosts.push(again.expect("it starts again"));
         for host in hosts {
             host.node.halt().await;
-            let trespasses = host.disk.trespasses();
+            let trespasses = host.disk.forbidden_calls();
             assert!(trespasses.is_empty(), "{}: {}", trespasses.len(), trespasses[0]);
         }
     }));
 }
 
 #[test]
-fn a_node_with_a_full_disk_goes_on() {
+fn node_with_a_full_disk_keeps_running() {
     with_hosts(3, |hosts, _fabric| async move {
-        founded(&hosts).await;
-        hosts[2].disk.fill(0);
+        bootstrap_one_shard(&hosts).await;
+        hosts[2].disk.set_free_bytes(0);
         for number in 0..10 {
             hosts[0].put(number).await.expect("two of three have room");
             sleep(Duration::from_millis(500)).await;
         }
-        assert_eq!(hosts[2].has_failed().await, None);
-        hosts[2].disk.fill(64 << 20);
+        assert_eq!(hosts[2].failure_reason().await, None);
+        hosts[2].disk.set_free_bytes(64 << 20);
         sleep(NOTICED).await;
         hosts[2].put(1).await.expect("it serves");
     });
@@ -199,42 +198,42 @@ fn a_node_with_a_full_disk_goes_on() {
 
 /// Whoever has room for small entries alone would refuse some writes while others have room for all.
 #[test]
-fn leaders_leave_a_disk_without_room_for_the_largest_entry() {
+fn leadership_moves_off_a_disk_too_full_for_the_largest_entry() {
     with_hosts(3, |hosts, _fabric| async move {
-        let (leader, other) = founded(&hosts).await;
+        let (leader, other) = bootstrap_one_shard(&hosts).await;
         sleep(PATIENCE).await;
         let (full, inner) = (&hosts[leader], &hosts[leader].node.inner);
-        full.disk.fill(28 << 10);
+        full.disk.set_free_bytes(28 << 10);
         let mut written = 0;
-        while inner.leaders.eligibility() == Eligibility::Ready {
+        while inner.leaders.own_eligibility() == LeaderEligibility::Ready {
             full.put(written).await.expect("there is room");
             written += 1;
             assert!(written < 5_000, "it is never full");
         }
-        assert!(0 < inner.ctx.directory.wal().counts().disk_free_bytes, "some is left");
+        assert!(0 < inner.ctx.directory.wal().stats().disk_free_bytes, "some is left");
         sleep(NOTICED).await;
-        let unready = full.node.unready().expect("it is full");
+        let unready = full.node.why_not_ready().expect("it is full");
         assert!(unready.contains("disk is full"), "{unready}");
-        assert!(full.node.status().shards.iter().all(|it| it.leader != Some(inner.ctx.me())));
-        assert!(hosts[other].node.inner.leaders.is_full(inner.ctx.me()));
+        assert!(full.node.status().shards.iter().all(|it| it.leader != Some(inner.ctx.node_id())));
+        assert!(hosts[other].node.inner.leaders.is_peer_disk_full(inner.ctx.node_id()));
         for number in 0..50 {
             full.put(number).await.expect("others have room");
         }
-        full.disk.fill(64 << 20);
+        full.disk.set_free_bytes(64 << 20);
         sleep(NOTICED).await;
-        assert_eq!(full.node.unready(), None);
+        assert_eq!(full.node.why_not_ready(), None);
     });
 }
 
 #[test]
-fn the_write_that_finds_a_disk_full_goes_to_the_next_leader() {
+fn write_to_a_leader_with_a_full_disk_goes_to_the_next_leader() {
     for is_forwarded in [false, true] {
         with_hosts(3, |hosts, _fabric| async move {
-            let (leader, follower) = founded(&hosts).await;
+            let (leader, follower) = bootstrap_one_shard(&hosts).await;
             sleep(PATIENCE).await;
             let asked = &hosts[if is_forwarded { follower } else { leader }];
             let first = asked.put(0).await.expect("there is room").header;
-            hosts[first.node.0 as usize - 1].disk.fill(0);
+            hosts[first.node.0 as usize - 1].disk.set_free_bytes(0);
             for number in 1..5_000 {
                 let facts = asked.put(number).await.expect("two of three have room").header;
                 assert_eq!(facts.applied.0, first.applied.0 + number as u64, "it is applied once");
@@ -250,8 +249,8 @@ fn the_write_that_finds_a_disk_full_goes_to_the_next_leader() {
 #[test]
 fn a_write_is_refused_at_once_when_all_disks_are_full() {
     with_hosts(3, |hosts, _fabric| async move {
-        founded(&hosts).await;
-        hosts.iter().for_each(|host| host.disk.fill(0));
+        bootstrap_one_shard(&hosts).await;
+        hosts.iter().for_each(|host| host.disk.set_free_bytes(0));
         for number in 0..5_000 {
             if hosts[0].put(number).await.is_err() {
                 break;
@@ -260,7 +259,7 @@ fn a_write_is_refused_at_once_when_all_disks_are_full() {
         sleep(NOTICED).await;
         let began = Instant::now();
         let refused = hosts[0].put(0).await.expect_err("nobody has room");
-        assert!(matches!(refused, RequestError::NotApplied(Refusal::DiskFull { .. })), "{refused}");
+        assert!(matches!(refused, RequestError::NotApplied(RequestRefusal::DiskFull { .. })), "{refused}");
         assert!(began.elapsed() < Duration::from_millis(100), "{:?}", began.elapsed());
     });
 }
@@ -268,11 +267,11 @@ fn a_write_is_refused_at_once_when_all_disks_are_full() {
 #[test]
 fn a_node_starts_on_a_disk_that_fills_right_after_each_start() {
     with_hosts(3, |mut hosts, fabric| async move {
-        founded(&hosts).await;
+        bootstrap_one_shard(&hosts).await;
         for _ in 0..3 {
             let host = hosts.pop().expect("there are three");
-            host.disk.fill(0);
-            hosts.push(host.restart(&fabric, 2).await);
+            host.disk.set_free_bytes(0);
+            hosts.push(host.crash_and_restart(&fabric, 2).await);
         }
         hosts[2].put(2).await.expect("two of three have room");
     });
@@ -281,21 +280,21 @@ fn a_node_starts_on_a_disk_that_fills_right_after_each_start() {
 #[test]
 fn a_node_is_ready_only_once_it_has_caught_up() {
     with_hosts(3, |mut hosts, fabric| async move {
-        founded(&hosts).await;
-        let disk = hosts.pop().expect("there are three").stop().await;
+        bootstrap_one_shard(&hosts).await;
+        let disk = hosts.pop().expect("there are three").crash().await;
         sleep(NOTICED).await;
         for number in 0..300 {
             hosts[0].put(number).await.expect("two of three are up");
         }
-        let back = start_on(&fabric, 2, disk, &address(2)).await.expect("it starts again");
+        let back = start_host_on_disk(&fabric, 2, disk, &host_address(2)).await.expect("it starts again");
         let is_ready_for_peer = || {
             let is_connected = hosts[0].node.inner.ctx.transport().peer(NodeId(3));
             is_connected.is_some_and(|peer| peer.is_connected())
-                && !hosts[0].node.conditions().unready.contains_key(&NodeId(3))
+                && !hosts[0].node.cluster_problems().unready.contains_key(&NodeId(3))
         };
         let began = Instant::now();
-        while back.node.unready().is_some() && !is_ready_for_peer() {
-            assert!(began.elapsed() < PATIENCE, "{:?}", back.node.unready());
+        while back.node.why_not_ready().is_some() && !is_ready_for_peer() {
+            assert!(began.elapsed() < PATIENCE, "{:?}", back.node.why_not_ready());
             sleep(Duration::from_millis(1)).await;
         }
         assert_eq!(back.node.status().shards[1].keys, 300);
@@ -304,8 +303,8 @@ fn a_node_is_ready_only_once_it_has_caught_up() {
         sleep(NOTICED).await;
         for number in 0..200 {
             hosts[0].put(number).await.expect("all are up");
-            assert_eq!(back.node.unready(), None);
-            assert!(is_ready_for_peer(), "{:?}", hosts[0].node.conditions());
+            assert_eq!(back.node.why_not_ready(), None);
+            assert!(is_ready_for_peer(), "{:?}", hosts[0].node.cluster_problems());
             sleep(Duration::from_millis(50)).await;
         }
     });
@@ -314,16 +313,16 @@ fn a_node_is_ready_only_once_it_has_caught_up() {
 #[test]
 fn a_node_starts_on_a_full_disk() {
     with_hosts(3, |mut hosts, fabric| async move {
-        founded(&hosts).await;
+        bootstrap_one_shard(&hosts).await;
         hosts[0].put(1).await.expect("it serves");
         sleep(2 * limits::START_RESERVE_INTERVAL).await;
-        hosts[2].disk.fill(0);
+        hosts[2].disk.set_free_bytes(0);
         // Each start needs the room that the one before kept for it.
         for _ in 0..3 {
             let host = hosts.pop().expect("there are three");
-            hosts.push(host.restart(&fabric, 2).await);
+            hosts.push(host.crash_and_restart(&fabric, 2).await);
             sleep(2 * limits::START_RESERVE_INTERVAL).await;
-            assert_eq!(hosts[2].has_failed().await, None);
+            assert_eq!(hosts[2].failure_reason().await, None);
         }
         hosts[2].put(2).await.expect("two of three have room");
         assert!(hosts[2].node.inner.replicas.get(SHARD).is_some(), "its replicas are open");
@@ -331,28 +330,28 @@ fn a_node_starts_on_a_full_disk() {
 }
 
 #[test]
-fn a_node_that_can_open_no_files_goes_on() {
+fn node_that_cannot_open_files_keeps_running() {
     with_hosts(3, |hosts, _fabric| async move {
-        founded(&hosts).await;
+        bootstrap_one_shard(&hosts).await;
         let host = &hosts[1];
-        host.disk.refuse(Refused::Files(Errno::MFILE.raw_os_error()));
+        host.disk.set_refusal(SimDiskRefusal::FileCreation(Errno::MFILE.raw_os_error()));
         for number in 0..10 {
             host.put(number).await.expect("it serves");
             sleep(Duration::from_millis(500)).await;
         }
-        assert_eq!(host.has_failed().await, None);
-        host.disk.refuse(Refused::Nothing);
+        assert_eq!(host.failure_reason().await, None);
+        host.disk.set_refusal(SimDiskRefusal::Nothing);
         sleep(NOTICED).await;
-        assert_eq!(host.node.unready(), None);
+        assert_eq!(host.node.why_not_ready(), None);
     });
 }
 
 #[test]
-fn a_node_ends_when_a_task_panics_that_it_needs() {
+fn node_stops_when_an_essential_task_panics() {
     with_hosts(1, |hosts, _fabric| async move {
-        assert_eq!(hosts[0].has_failed().await, None);
+        assert_eq!(hosts[0].failure_reason().await, None);
         hosts[0].node.inner.ctx.tasks.add(runtime::spawn(async { panic!("a test") }));
-        let why = timeout(PATIENCE, hosts[0].node.failed()).await.expect("it is noticed");
+        let why = timeout(PATIENCE, hosts[0].node.wait_for_failure()).await.expect("it is noticed");
         assert!(why.contains("a test"), "{why}");
     });
 }
@@ -360,13 +359,13 @@ fn a_node_ends_when_a_task_panics_that_it_needs() {
 const VALUE_BYTES: usize = 100_000;
 
 /// Starts a host that keeps less than three megabytes of its log in memory.
-async fn forgetful(fabric: &Fabric, host: usize) -> Host {
+async fn start_with_small_log_cache(fabric: &SimNetwork, host: usize) -> SimHost {
     let log_memory_bytes_max = Some(4 * ENTRY_BYTES_MAX as u64);
-    start_new(fabric, host, Oddity { log_memory_bytes_max, ..Oddity::default() }).await
+    start_fresh_host(fabric, host, SimHostOptions { log_memory_bytes_max, ..SimHostOptions::default() }).await
 }
 
 /// Writes a value of its own under each of `numbers`.
-async fn fill(host: &Host, numbers: std::ops::Range<u8>) {
+async fn put_numbered_values(host: &SimHost, numbers: std::ops::Range<u8>) {
     for number in numbers {
         let key = Key::try_from(Bytes::from(format!("key {number}"))).expect("it is short");
         let value = Value::try_from(Bytes::from(vec![number; VALUE_BYTES])).expect("it is short");
@@ -376,95 +375,94 @@ async fn fill(host: &Host, numbers: std::ops::Range<u8>) {
 }
 
 /// Waits until a host's replica has come as far as another's, and returns the state of its log.
-async fn caught_up(host: &Host, with: &Host) -> crate::wal::GroupState {
-    let applied =
-        |host: &Host| host.node.inner.replicas.get(SHARD).map(|shard| shard.content().position);
+async fn wait_until_caught_up(host: &SimHost, with: &SimHost) -> crate::wal::GroupLogStatus {
+    let applied = |host: &SimHost| host.node.inner.replicas.get(SHARD).map(|shard| shard.content().position);
     let caught_up = timeout(PATIENCE, async {
         while applied(host) != applied(with) {
             sleep(Duration::from_millis(10)).await;
         }
     });
     caught_up.await.expect("it gets there");
-    host.node.inner.ctx.directory.wal().group(GroupId::first(SHARD)).state()
+    host.node.inner.ctx.directory.wal().group_log(GroupId::first_attempt(SHARD)).state()
 }
 
 #[test]
-fn a_follower_that_was_away_gets_entries_that_left_the_memory() {
+fn lagging_follower_gets_entries_evicted_from_the_log_cache() {
     with_hosts(0, |mut hosts, fabric| async move {
         for host in 0..3 {
-            hosts.push(forgetful(&fabric, host).await);
+            hosts.push(start_with_small_log_cache(&fabric, host).await);
         }
-        let (leader, follower) = founded(&hosts).await;
-        fill(&hosts[leader], 0..2).await;
-        let disk = hosts.remove(follower).stop().await;
+        let (leader, follower) = bootstrap_one_shard(&hosts).await;
+        put_numbered_values(&hosts[leader], 0..2).await;
+        let disk = hosts.remove(follower).crash().await;
         let leader = leader - usize::from(follower < leader);
-        fill(&hosts[leader], 2..40).await;
-        let held = hosts[leader].node.inner.ctx.directory.wal().counts().memory_bytes;
+        put_numbered_values(&hosts[leader], 2..40).await;
+        let held = hosts[leader].node.inner.ctx.directory.wal().stats().memory_bytes;
         assert!(held < 30 * VALUE_BYTES as u64, "the first are on disk alone: {held}");
-        let back = start_on(&fabric, follower, disk, &address(follower)).await;
+        let back = start_host_on_disk(&fabric, follower, disk, &host_address(follower)).await;
         let back = back.expect("it starts again");
-        let log = caught_up(&back, &hosts[leader]).await;
+        let log = wait_until_caught_up(&back, &hosts[leader]).await;
         assert_eq!(log.purged, None, "it was sent entries, and no snapshot");
-        assert_eq!(get(&back, "key 7").await, Some(vec![7; VALUE_BYTES].into()));
+        assert_eq!(get_value(&back, "key 7").await, Some(vec![7; VALUE_BYTES].into()));
     });
 }
 
 #[test]
-fn a_start_applies_a_log_that_does_not_fit_in_memory() {
+fn startup_replays_a_log_that_does_not_fit_in_memory() {
     with_hosts(0, |mut hosts, fabric| async move {
         for host in 0..3 {
-            hosts.push(forgetful(&fabric, host).await);
+            hosts.push(start_with_small_log_cache(&fabric, host).await);
         }
-        let (leader, _) = founded(&hosts).await;
-        fill(&hosts[leader], 0..60).await;
+        let (leader, _) = bootstrap_one_shard(&hosts).await;
+        put_numbered_values(&hosts[leader], 0..60).await;
         for host in 0..3 {
-            let disk = hosts.remove(host).stop().await;
-            let again = start_on(&fabric, host, disk, &address(host)).await;
+            let disk = hosts.remove(host).crash().await;
+            let again = start_host_on_disk(&fabric, host, disk, &host_address(host)).await;
             hosts.insert(host, again.expect("it starts again"));
         }
         for host in &hosts {
-            host.ready().await;
-            caught_up(host, &hosts[0]).await;
-            assert!(host.node.inner.ctx.directory.wal().counts().memory_bytes < 1_000_000);
-            assert_eq!(get(host, "key 59").await, Some(vec![59; VALUE_BYTES].into()));
+            host.wait_until_ready().await;
+            wait_until_caught_up(host, &hosts[0]).await;
+            assert!(host.node.inner.ctx.directory.wal().stats().memory_bytes < 1_000_000);
+            assert_eq!(get_value(host, "key 59").await, Some(vec![59; VALUE_BYTES].into()));
         }
     });
 }
 
 #[test]
-fn a_cluster_of_many_shards_serves_and_comes_back() {
+fn cluster_with_many_shards_serves_and_restarts() {
     with_hosts(3, |mut hosts, fabric| async move {
-        let answer = hosts[1].init(&[0, 1, 2]).await.expect("all are free");
-        assert!(answer.founded);
-        let table = hosts[1].node.inner.ctx.table();
-        let mut records = table.meta().shards().values();
-        assert!(records.all(|record| record.phase == Phase::Active), "init waits for all");
+        let response = hosts[1].bootstrap(&[0, 1, 2]).await.expect("all are free");
+        assert!(response.created);
+        let table = hosts[1].node.inner.ctx.routing_table();
+        let mut records = table.cluster_map().shards().values();
+        assert!(records.all(|record| record.phase == GroupPhase::Active), "init waits for all");
         for host in &hosts {
-            host.whole(6).await;
-            assert_eq!(host.groups(), groups(6));
+            host.wait_for_all_replicas(6).await;
+            assert_eq!(host.wal_groups(), all_group_ids(6));
             assert_eq!(host.node.status().shards.len(), 7);
         }
-        every_shard_serves(&hosts, 6).await;
+        assert_every_shard_serves(&hosts, 6).await;
         // All at once: nobody is left to say what the map was.
         let mut disks = Vec::new();
         for host in hosts.drain(..) {
-            disks.push(host.stop().await);
+            disks.push(host.crash().await);
         }
         for (host, disk) in disks.into_iter().enumerate() {
-            let started = start_on(&fabric, host, disk, &address(host)).await;
+            let started = start_host_on_disk(&fabric, host, disk, &host_address(host)).await;
             hosts.push(started.expect("it starts again"));
         }
         for host in &hosts {
-            host.ready().await;
+            host.wait_until_ready().await;
         }
-        every_shard_serves(&hosts, 6).await;
-        let again = hosts[2].init(&[0, 1, 2]).await.expect("it exists");
-        assert_eq!((again.cluster, again.founded), (answer.cluster, false));
+        assert_every_shard_serves(&hosts, 6).await;
+        let again = hosts[2].bootstrap(&[0, 1, 2]).await.expect("it exists");
+        assert_eq!((again.cluster, again.created), (response.cluster, false));
     });
 }
 
-async fn write(
-    host: &Host,
+async fn put_if(
+    host: &SimHost,
     number: usize,
     bytes: usize,
     predicate: Predicate,
@@ -476,38 +474,38 @@ async fn write(
 }
 
 #[test]
-fn the_bound_on_memory_is_that_of_all_shards_together() {
+fn memory_limit_applies_to_all_shards_together() {
     const BYTES_MAX: u64 = 40_000;
     with_hosts(0, |mut hosts, fabric| async move {
-        let odd = Oddity { memory_bytes_max: Some(BYTES_MAX), ..Oddity::default() };
+        let odd = SimHostOptions { memory_bytes_max: Some(BYTES_MAX), ..SimHostOptions::default() };
         for host in 0..3 {
-            hosts.push(start_new(&fabric, host, odd).await);
+            hosts.push(start_fresh_host(&fabric, host, odd).await);
         }
-        hosts[0].init(&[0, 1, 2]).await.expect("all are free");
+        hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
         let mut refused = 0;
         for number in 0..60 {
             match hosts[number % 3].put(number).await {
                 Ok(_) => {}
-                Err(RequestError::NotApplied(Refusal::MemoryFull { .. })) => refused += 1,
+                Err(RequestError::NotApplied(RequestRefusal::MemoryFull { .. })) => refused += 1,
                 Err(error) => panic!("{error}"),
             }
         }
         for number in 0..60 {
-            let there = get(&hosts[0], &format!("key {number}")).await.is_some();
-            let decided = write(&hosts[0], number, 1_001, Predicate::Absent).await;
+            let there = get_value(&hosts[0], &format!("key {number}")).await.is_some();
+            let decided = put_if(&hosts[0], number, 1_001, Predicate::Absent).await;
             match decided {
                 Ok(WriteResult::ConditionFailed { .. }) if there => {}
-                Err(RequestError::NotApplied(Refusal::MemoryFull { .. })) if !there => {}
+                Err(RequestError::NotApplied(RequestRefusal::MemoryFull { .. })) if !there => {}
                 other => panic!("{number}, there: {there}, {other:?}"),
             }
             for bytes in if there { &[1_000, 999][..] } else { &[] } {
-                let put = write(&hosts[0], number, *bytes, Predicate::Present).await;
+                let put = put_if(&hosts[0], number, *bytes, Predicate::Present).await;
                 put.expect("it does not grow");
             }
         }
         // A key counts for 1,260 bytes, so about half of them fit; no shard alone is near it.
         assert!((20..40).contains(&refused), "{refused} of 60 were refused");
-        let bytes = |host: &Host| host.node.status().shards.iter().map(|it| it.bytes).sum::<u64>();
+        let bytes = |host: &SimHost| host.node.status().shards.iter().map(|it| it.bytes).sum::<u64>();
         let most = hosts.iter().map(bytes).max().expect("hosts");
         // What other leaders have stored and this replica is yet to apply may come on top.
         assert!((BYTES_MAX - 5_000..=BYTES_MAX + 5_000).contains(&most), "{most} bytes");
@@ -515,25 +513,25 @@ fn the_bound_on_memory_is_that_of_all_shards_together() {
 }
 
 #[test]
-fn a_node_that_stops_leaves_no_forwarded_write_in_doubt() {
+fn graceful_shutdown_leaves_no_forwarded_write_with_unknown_outcome() {
     for seed in 1..=5 {
-        stops_under_load(seed);
+        shut_down_under_load(seed);
     }
 }
 
 /// One node of three stops, while clients write through another.
-fn stops_under_load(seed: u64) {
-    with_hosts_of(seed, 3, |hosts, fabric| async move {
+fn shut_down_under_load(seed: u64) {
+    with_seeded_hosts(seed, 3, |hosts, fabric| async move {
         // Long ways, and much on them: some of it arrives when the leader has handed over.
         fabric.set_latency(Duration::from_millis(5), Duration::from_millis(60));
-        let (leader, follower) = founded(&hosts).await;
+        let (leader, follower) = bootstrap_one_shard(&hosts).await;
         let (clients, stopped) = (64, watch::channel(false));
         let client = async |client: usize| {
             let mut count = 0;
             while !*stopped.1.borrow() {
                 let name = format!("{client}-{count}");
                 let deadline = Instant::now() + PATIENCE;
-                let written = hosts[follower].node.write(put(&name, 1), deadline).await;
+                let written = hosts[follower].node.write(put_command(&name, 1), deadline).await;
                 written.unwrap_or_else(|error| panic!("seed {seed}: {error:?}"));
                 count += 1;
             }
@@ -554,9 +552,9 @@ fn stops_under_load(seed: u64) {
 #[test]
 fn a_node_stops_even_if_its_disk_hangs() {
     with_hosts(3, |hosts, _fabric| async move {
-        let (leader, _) = founded(&hosts).await;
+        let (leader, _) = bootstrap_one_shard(&hosts).await;
         hosts[leader].disk.set_sync_latency(Duration::from_secs(60));
-        let written = hosts[leader].node.write(put("k", 1), Instant::now() + PATIENCE);
+        let written = hosts[leader].node.write(put_command("k", 1), Instant::now() + PATIENCE);
         let began = Instant::now();
         let stopped = hosts[leader].node.shutdown(began + Duration::from_secs(3));
         // What becomes of the write is for another test.

@@ -2,51 +2,51 @@
 
 use super::*;
 use crate::cluster::status::reports::PeerReports;
-use crate::node::api::NodeFacts;
-use crate::transport::exchange::{Exchange, ReplicaFacts};
+use crate::node::api::NodeReport;
+use crate::transport::exchange::{ReplicaReport, StatusExchange};
 
 /// Time in which every node has told all others how it is.
 const TOLD: Duration = Duration::from_secs(3);
 
-async fn whole(hosts: &[Host]) {
-    hosts[0].init(&[0, 1, 2]).await.expect("all are free");
+async fn wait_for_all_hosts(hosts: &[SimHost]) {
+    hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
     for host in hosts {
-        host.whole(6).await;
+        host.wait_for_all_replicas(6).await;
     }
-    every_shard_serves(hosts, 6).await;
+    assert_every_shard_serves(hosts, 6).await;
     sleep(TOLD).await;
 }
 
-fn led(facts: &NodeFacts) -> usize {
-    facts.replicas.iter().filter(|replica| replica.leads).count()
+fn led_shard_count(facts: &NodeReport) -> usize {
+    facts.replicas.iter().filter(|replica| replica.is_confirmed_leader).count()
 }
 
 #[test]
-fn every_node_knows_how_all_others_are() {
+fn every_node_has_status_reports_of_all_others() {
     with_hosts(3, |hosts, _fabric| async move {
-        hosts[1].disk.fill(1 << 30);
-        whole(&hosts).await;
-        let held = |facts: &NodeFacts| {
+        hosts[1].disk.set_free_bytes(1 << 30);
+        wait_for_all_hosts(&hosts).await;
+        let held = |facts: &NodeReport| {
             let replicas = facts.replicas.iter();
             replicas.map(|it| (it.replica, it.role, it.bytes, it.keys)).collect::<Vec<_>>()
         };
-        let own = hosts.iter().enumerate().map(|(index, host)| held(&host.node.facts()[index]));
+        let own = hosts.iter().enumerate().map(|(index, host)| held(&host.node.node_reports()[index]));
         let own: Vec<_> = own.collect();
         for host in &hosts {
-            let nodes = host.node.facts();
+            let nodes = host.node.node_reports();
             assert_eq!(nodes.iter().map(held).collect::<Vec<_>>(), own);
-            assert_eq!(nodes.iter().map(led).sum::<usize>(), 7, "{nodes:?}");
+            assert_eq!(nodes.iter().map(led_shard_count).sum::<usize>(), 7, "{nodes:?}");
             for (index, facts) in nodes.iter().enumerate() {
                 assert_eq!(facts.node, NodeId(u32::try_from(index + 1).expect("few")));
-                assert_eq!((&*facts.zone, &*facts.build), (&*format!("z{index}"), BUILD));
+                assert_eq!((&*facts.zone, &*facts.build), (&*format!("z{index}"), BUILD_VERSION));
                 assert!(facts.is_fresh() && facts.lag_entries == Some(0), "{facts:?}");
                 assert!(facts.disk_free_bytes < facts.disk_total_bytes, "{facts:?}");
             }
             assert!(nodes[1].disk_free_bytes < 1 << 30, "{nodes:?}");
-            let shards = host.node.shards();
+            let shards = host.node.shard_reports();
             assert_eq!(shards.len(), 7, "{shards:?}");
             for shard in shards {
-                let of = |it: &&ReplicaFacts| it.role == steadfast_codec::types::Role::Leader;
+                let of = |it: &&ReplicaReport| it.role == steadfast_codec::types::ReplicaRole::Leader;
                 let told: Vec<_> = shard.replicas.iter().filter_map(|it| it.2.as_ref()).collect();
                 let leader = told.iter().copied().find(of).map(|it| it.replica.node());
                 assert_eq!((told.len(), shard.leader), (3, leader), "{shard:?}");
@@ -56,108 +56,101 @@ fn every_node_knows_how_all_others_are() {
 }
 
 #[test]
-fn the_map_learns_where_nodes_are() {
+fn cluster_map_records_the_zones_that_nodes_announce() {
     with_hosts(4, |mut hosts, fabric| async move {
-        hosts[0].init(&[0, 1, 2]).await.expect("all are free");
-        let asked = changes::ChangeRequest::Add { peer: address(3) };
-        let begun = hosts[1].node.begin(&asked, "a test", None, Instant::now() + PATIENCE).await;
+        hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
+        let asked = changes::MembershipChangeRequest::Add { peer: host_address(3) };
+        let begun = hosts[1].node.begin_membership_change(&asked, "a test", None, Instant::now() + PATIENCE).await;
         begun.expect("it is free");
         for host in &hosts {
-            host.in_zones(&["z0", "z1", "z2", "z3"]).await;
+            host.wait_for_zones(&["z0", "z1", "z2", "z3"]).await;
         }
         // Nobody is asked to say it again after a start elsewhere.
-        let disk = hosts.remove(1).stop().await;
-        let odd = Oddity { zone: Some("attic"), ..Oddity::default() };
-        let moved = start_odd(&fabric, 1, disk, &address(1), odd).await.expect("it starts");
-        hosts[0].in_zones(&["z0", "attic", "z2", "z3"]).await;
+        let disk = hosts.remove(1).crash().await;
+        let odd = SimHostOptions { zone: Some("attic"), ..SimHostOptions::default() };
+        let moved = start_host_with_options(&fabric, 1, disk, &host_address(1), odd).await.expect("it starts");
+        hosts[0].wait_for_zones(&["z0", "attic", "z2", "z3"]).await;
         // Nor is it forgotten where it is not said again, unless that is meant.
-        let disk = moved.stop().await;
-        let silent = Oddity { is_silent_of_zone: true, ..Oddity::default() };
-        let moved = start_odd(&fabric, 1, disk, &address(1), silent).await.expect("it starts");
-        moved.ready().await;
+        let disk = moved.crash().await;
+        let silent = SimHostOptions { is_silent_of_zone: true, ..SimHostOptions::default() };
+        let moved = start_host_with_options(&fabric, 1, disk, &host_address(1), silent).await.expect("it starts");
+        moved.wait_until_ready().await;
         sleep(PATIENCE).await;
-        hosts[0].in_zones(&["z0", "attic", "z2", "z3"]).await;
+        hosts[0].wait_for_zones(&["z0", "attic", "z2", "z3"]).await;
         for host in [&hosts[0], &moved] {
-            assert_eq!(host.node.facts()[1].zone, "attic");
+            assert_eq!(host.node.node_reports()[1].zone, "attic");
         }
-        let disk = moved.stop().await;
-        let odd = Oddity { zone: Some(""), ..Oddity::default() };
-        let _moved = start_odd(&fabric, 1, disk, &address(1), odd).await.expect("it starts");
-        hosts[0].in_zones(&["z0", "", "z2", "z3"]).await;
+        let disk = moved.crash().await;
+        let odd = SimHostOptions { zone: Some(""), ..SimHostOptions::default() };
+        let _moved = start_host_with_options(&fabric, 1, disk, &host_address(1), odd).await.expect("it starts");
+        hosts[0].wait_for_zones(&["z0", "", "z2", "z3"]).await;
     });
 }
 
-impl Host {
+impl SimHost {
     /// Waits until the map has the nodes in these zones.
-    async fn in_zones(&self, zones: &[&str]) {
+    async fn wait_for_zones(&self, zones: &[&str]) {
         let known = timeout(PATIENCE, async {
             loop {
-                let table = self.node.inner.ctx.table();
-                if table
-                    .meta()
-                    .nodes()
-                    .values()
-                    .map(|record| &*record.zone)
-                    .eq(zones.iter().copied())
-                {
+                let table = self.node.inner.ctx.routing_table();
+                if table.cluster_map().nodes().values().map(|record| &*record.zone).eq(zones.iter().copied()) {
                     return;
                 }
                 sleep(Duration::from_millis(50)).await;
             }
         });
-        let map = || self.node.inner.ctx.table();
-        assert!(known.await.is_ok(), "not in {zones:?}: {:?}", map().meta().nodes());
+        let map = || self.node.inner.ctx.routing_table();
+        assert!(known.await.is_ok(), "not in {zones:?}: {:?}", map().cluster_map().nodes());
     }
 }
 
 #[test]
-fn what_a_silent_node_told_stays_and_grows_old() {
+fn last_report_of_a_silent_node_is_kept_and_ages() {
     with_hosts(3, |mut hosts, _fabric| async move {
-        whole(&hosts).await;
-        hosts.pop().expect("there are three").stop().await;
+        wait_for_all_hosts(&hosts).await;
+        hosts.pop().expect("there are three").crash().await;
         sleep(limits::PEER_SILENCE_MAX).await;
-        every_shard_serves(&hosts, 6).await;
+        assert_every_shard_serves(&hosts, 6).await;
         sleep(TOLD).await;
         for host in &hosts {
-            let nodes = host.node.facts();
+            let nodes = host.node.node_reports();
             let gone = &nodes[2];
             assert!(!gone.is_fresh() && gone.heard_ms_ago.is_some_and(|ms| 5_000 < ms), "{gone:?}");
             assert_eq!((&*gone.zone, gone.replicas.len()), ("z2", 7));
             assert!(gone.lag_entries.is_some_and(|lag| 0 < lag), "the leaders know: {gone:?}");
-            assert_eq!(nodes[..2].iter().map(led).sum::<usize>(), 7, "{nodes:?}");
+            assert_eq!(nodes[..2].iter().map(led_shard_count).sum::<usize>(), 7, "{nodes:?}");
         }
         // Without a majority nobody leads, and a node still has an answer.
-        hosts.pop().expect("there are two").stop().await;
+        hosts.pop().expect("there are two").crash().await;
         sleep(limits::PEER_SILENCE_MAX).await;
-        let nodes = hosts[0].node.facts();
-        assert_eq!((nodes.len(), led(&nodes[0]), nodes[0].lag_entries), (3, 0, None), "{nodes:?}");
+        let nodes = hosts[0].node.node_reports();
+        assert_eq!((nodes.len(), led_shard_count(&nodes[0]), nodes[0].lag_entries), (3, 0, None), "{nodes:?}");
     });
 }
 
 #[test]
-fn a_replica_that_cannot_be_opened_is_told_of() {
+fn unopenable_replica_is_reported_to_peers() {
     with_hosts(3, |mut hosts, fabric| async move {
-        hosts[0].init(&[0, 1, 2]).await.expect("all are free");
-        let disk = hosts.remove(2).stop().await;
+        hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
+        let disk = hosts.remove(2).crash().await;
         let unreadable = Some((ShardId(4), io::ErrorKind::Other));
-        let odd = Oddity { unreadable, ..Oddity::default() };
-        hosts.push(start_odd(&fabric, 2, disk, &address(2), odd).await.expect("it starts"));
+        let odd = SimHostOptions { unreadable, ..SimHostOptions::default() };
+        hosts.push(start_host_with_options(&fabric, 2, disk, &host_address(2), odd).await.expect("it starts"));
         sleep(PATIENCE).await;
-        let roles = hosts[0].node.facts()[2].replicas.iter().map(|it| it.role).collect::<Vec<_>>();
-        let halted: Vec<_> =
-            roles.iter().map(|role| *role == steadfast_codec::types::Role::Halted).collect();
+        let roles = hosts[0].node.node_reports()[2].replicas.iter().map(|it| it.role).collect::<Vec<_>>();
+        let halted: Vec<_> = roles.iter().map(|role| *role == steadfast_codec::types::ReplicaRole::Halted).collect();
         assert_eq!(halted, [false, false, false, false, true, false, false]);
     });
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_told_longest_ago_is_forgotten_first() {
+async fn oldest_peer_report_is_evicted_first() {
     let peer_reports = PeerReports::default();
     let nodes = 1..=u32::try_from(limits::NODES_MAX).expect("few") + 1;
     for node in nodes.clone().rev() {
-        peer_reports.hear(NodeId(node), &Exchange::default());
+        peer_reports.record_report(NodeId(node), &StatusExchange::default());
         sleep(Duration::from_millis(1)).await;
     }
-    let gone: Vec<_> = nodes.filter(|node| !peer_reports.knows(NodeId(*node))).collect();
+    let gone: Vec<_> = nodes.filter(|node| !peer_reports.has_report_from(NodeId(*node))).collect();
     assert_eq!(gone, [101]);
 }

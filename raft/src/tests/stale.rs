@@ -5,80 +5,77 @@ use std::sync::MutexGuard;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::Revision;
 
-use super::reads::{LEASE, cut, key, with_cluster};
+use super::reads::{LEASE, cut_both_ways, test_key, with_lease_cluster};
 use super::*;
-use crate::node::api::{Consistency, Guarantee, Scan};
+use crate::node::api::{FreshnessGuarantee, KeyScanRequest, ReadConsistency};
 
-pub(super) fn stale(max_ms: Option<u64>) -> Consistency {
-    Consistency::Stale { max_staleness: max_ms.map(Duration::from_millis), min_applied: None }
+pub(super) fn stale_consistency(max_ms: Option<u64>) -> ReadConsistency {
+    ReadConsistency::Stale { max_staleness: max_ms.map(Duration::from_millis), min_applied: None }
 }
 
-/// Returns the age that a stale answer admits.
-fn age(guarantee: &Guarantee) -> Duration {
+fn reported_staleness(guarantee: &FreshnessGuarantee) -> Duration {
     match guarantee {
-        Guarantee::Stale { staleness } => *staleness,
-        Guarantee::Linearizable | Guarantee::Lease => panic!("{guarantee:?} was not asked for"),
+        FreshnessGuarantee::Stale { staleness } => *staleness,
+        FreshnessGuarantee::Linearizable | FreshnessGuarantee::Lease => panic!("{guarantee:?} was not asked for"),
     }
 }
 
 #[test]
-fn nothing_stale_is_answered_before_a_first_confirmation() {
-    with_cluster([LEASE; 3], |[a, mut b, c], fabric| async move {
-        let read = b.read(stale(None), PATIENCE).await.expect("the leader is in touch");
+fn stale_reads_are_refused_before_the_first_leader_confirmation() {
+    with_lease_cluster([LEASE; 3], |[a, mut b, c], fabric| async move {
+        let read = b.read(stale_consistency(None), PATIENCE).await.expect("the leader is in touch");
         assert_eq!(read.0, "old");
-        assert!(age(&read.1) < Duration::from_millis(1_100), "nobody read before: {read:?}");
-        cut(&fabric, &b, &a);
-        cut(&fabric, &b, &c);
-        let read = b.read(stale(None), PATIENCE).await.expect("it knows how old it is");
+        assert!(reported_staleness(&read.1) < Duration::from_millis(1_100), "nobody read before: {read:?}");
+        cut_both_ways(&fabric, &b, &a);
+        cut_both_ways(&fabric, &b, &c);
+        let read = b.read(stale_consistency(None), PATIENCE).await.expect("it knows how old it is");
         assert_eq!(read.0, "old");
-        b.restart().await;
-        cut(&fabric, &b, &a);
-        let error = b.read(stale(None), PATIENCE).await.expect_err("it knows nothing yet");
-        let RequestError::NotApplied(Refusal::TooStale { staleness_ms, .. }) = error else {
-            panic!("{error}")
-        };
+        b.crash_and_restart().await;
+        cut_both_ways(&fabric, &b, &a);
+        let error = b.read(stale_consistency(None), PATIENCE).await.expect_err("it knows nothing yet");
+        let RequestError::NotApplied(RequestRefusal::TooStale { staleness_ms, .. }) = error else { panic!("{error}") };
         assert_eq!(staleness_ms, None);
         fabric.heal_all();
         sleep(Duration::from_secs(5)).await;
-        b.read(stale(None), PATIENCE).await.expect("the leader is in touch again");
+        b.read(stale_consistency(None), PATIENCE).await.expect("the leader is in touch again");
     });
 }
 
 #[test]
-fn a_stale_read_that_may_not_be_too_old_is_refused_when_it_is() {
-    with_cluster([LEASE; 3], |[a, b, c], fabric| async move {
-        b.read(stale(Some(100)), PATIENCE).await.expect("the leader is in touch");
+fn stale_read_is_refused_beyond_its_max_staleness() {
+    with_lease_cluster([LEASE; 3], |[a, b, c], fabric| async move {
+        b.read(stale_consistency(Some(100)), PATIENCE).await.expect("the leader is in touch");
         // A long silence later it gets fresh first.
         sleep(Duration::from_secs(60)).await;
-        let read = b.read(stale(Some(100)), PATIENCE).await.expect("the leader is in touch");
-        assert!(age(&read.1) <= Duration::from_millis(100), "{read:?}");
-        b.clock.sleep(60_000);
-        let read = b.read(stale(None), PATIENCE).await.expect("there is no bound");
-        assert!(Duration::from_secs(60) <= age(&read.1), "a sleep counts: {read:?}");
-        cut(&fabric, &b, &a);
-        cut(&fabric, &b, &c);
+        let read = b.read(stale_consistency(Some(100)), PATIENCE).await.expect("the leader is in touch");
+        assert!(reported_staleness(&read.1) <= Duration::from_millis(100), "{read:?}");
+        b.clock.simulate_suspend(60_000);
+        let read = b.read(stale_consistency(None), PATIENCE).await.expect("there is no bound");
+        assert!(Duration::from_secs(60) <= reported_staleness(&read.1), "a sleep counts: {read:?}");
+        cut_both_ways(&fabric, &b, &a);
+        cut_both_ways(&fabric, &b, &c);
         sleep(Duration::from_secs(1)).await;
-        let error = b.read(stale(Some(500)), PATIENCE).await.expect_err("it cannot get fresh");
-        assert!(matches!(error, RequestError::NotApplied(Refusal::TooStale { .. })), "{error}");
-        b.read(stale(Some(180_000)), PATIENCE).await.expect("it is not that old");
+        let error = b.read(stale_consistency(Some(500)), PATIENCE).await.expect_err("it cannot get fresh");
+        assert!(matches!(error, RequestError::NotApplied(RequestRefusal::TooStale { .. })), "{error}");
+        b.read(stale_consistency(Some(180_000)), PATIENCE).await.expect("it is not that old");
     });
 }
 
 #[test]
 fn stale_read_reflects_min_revision_or_is_refused() {
-    with_cluster([Duration::from_millis(600); 3], |[a, b, c], fabric| async move {
-        b.read(stale(None), PATIENCE).await.expect("the leader is in touch");
-        cut(&fabric, &b, &a);
-        cut(&fabric, &b, &c);
+    with_lease_cluster([Duration::from_millis(600); 3], |[a, b, c], fabric| async move {
+        b.read(stale_consistency(None), PATIENCE).await.expect("the leader is in touch");
+        cut_both_ways(&fabric, &b, &a);
+        cut_both_ways(&fabric, &b, &c);
         let wanted = a.put("new", PATIENCE).await.expect("two of three").header.applied;
-        let with = |wanted| Consistency::Stale { max_staleness: None, min_applied: Some(wanted) };
+        let with = |wanted| ReadConsistency::Stale { max_staleness: None, min_applied: Some(wanted) };
         let missing = b.read(with(wanted), Duration::from_millis(100)).await;
         let RequestError::NotApplied(refusal) = missing.expect_err("it has not heard of it") else {
             panic!("no node may be asked instead")
         };
         let applied = Revision(wanted.0 - 1);
-        let (shard, node) = (SHARD, b.node().inner.ctx.me());
-        assert_eq!(refusal, Refusal::Behind { shard, node, applied, wanted });
+        let (shard, node) = (SHARD, b.node().inner.ctx.node_id());
+        assert_eq!(refusal, RequestRefusal::Behind { shard, node, applied, wanted });
         let read = b.read(with(applied), PATIENCE).await.expect("it has applied so many");
         assert_eq!(read.0, "old");
         let healing = async {
@@ -91,89 +88,86 @@ fn stale_read_reflects_min_revision_or_is_refused() {
 }
 
 #[test]
-fn a_leader_that_was_cut_off_admits_its_age() {
-    with_cluster([Duration::from_millis(600); 3], |[a, b, c], fabric| async move {
-        let read = a.read(stale(Some(200)), PATIENCE).await.expect("a majority confirms it");
+fn partitioned_leader_reports_its_staleness() {
+    with_lease_cluster([Duration::from_millis(600); 3], |[a, b, c], fabric| async move {
+        let read = a.read(stale_consistency(Some(200)), PATIENCE).await.expect("a majority confirms it");
         assert_eq!(read.0, "old");
-        cut(&fabric, &a, &b);
-        cut(&fabric, &a, &c);
+        cut_both_ways(&fabric, &a, &b);
+        cut_both_ways(&fabric, &a, &c);
         let began = Instant::now();
         let deadline = began + PATIENCE;
-        while !(b.shard().leads() || c.shard().leads()) {
+        while !(b.shard().is_leader() || c.shard().is_leader()) {
             assert!(Instant::now() < deadline, "nobody is elected any more");
             sleep(Duration::from_millis(10)).await;
         }
         b.put("new", PATIENCE).await.expect("two of three are in touch");
         let acknowledged = Instant::now();
         sleep(Duration::from_millis(1)).await;
-        a.read(stale(Some(200)), PATIENCE).await.expect_err("it is older than that");
-        let read = a.read(stale(None), PATIENCE).await.expect("there is no bound");
-        assert!(read.0 == "new" || acknowledged.elapsed() < age(&read.1), "{read:?}");
+        a.read(stale_consistency(Some(200)), PATIENCE).await.expect_err("it is older than that");
+        let read = a.read(stale_consistency(None), PATIENCE).await.expect("there is no bound");
+        assert!(read.0 == "new" || acknowledged.elapsed() < reported_staleness(&read.1), "{read:?}");
     });
 }
 
 /// A majority may be lost soon after the start.
 #[test]
-fn a_replica_that_has_just_started_soon_knows_its_age() {
-    with_cluster([LEASE; 3], |[a, mut b, c], fabric| async move {
-        b.restart().await;
+fn restarted_replica_soon_knows_its_staleness() {
+    with_lease_cluster([LEASE; 3], |[a, mut b, c], fabric| async move {
+        b.crash_and_restart().await;
         sleep(Duration::from_millis(500)).await;
-        cut(&fabric, &b, &a);
-        cut(&fabric, &b, &c);
-        let read = b.read(stale(None), PATIENCE).await.expect("it knows how old it is");
+        cut_both_ways(&fabric, &b, &a);
+        cut_both_ways(&fabric, &b, &c);
+        let read = b.read(stale_consistency(None), PATIENCE).await.expect("it knows how old it is");
         assert_eq!(read.0, "old");
     });
 }
 
 /// People begin to ask for stale reads when there are no others.
 #[test]
-fn who_is_cut_off_knows_its_age_though_nobody_asked_before() {
-    with_cluster([Duration::from_millis(600); 3], |machines, fabric| async move {
+fn partitioned_replica_knows_its_staleness_without_earlier_stale_reads() {
+    with_lease_cluster([Duration::from_millis(600); 3], |machines, fabric| async move {
         for (one, other) in [(0, 1), (0, 2), (1, 2)] {
-            cut(&fabric, &machines[one], &machines[other]);
+            cut_both_ways(&fabric, &machines[one], &machines[other]);
         }
         let began = Instant::now();
         sleep(Duration::from_secs(30)).await;
         for machine in &machines {
-            let read = machine.read(stale(None), PATIENCE).await.expect("it knows how old it is");
+            let read = machine.read(stale_consistency(None), PATIENCE).await.expect("it knows how old it is");
             let cut_off = began.elapsed();
             assert_eq!(read.0, "old");
-            assert!(
-                (cut_off..cut_off + Duration::from_secs(2)).contains(&age(&read.1)),
-                "{read:?}"
-            );
-            machine.read(stale(Some(20_000)), PATIENCE).await.expect_err("it is older than that");
+            assert!((cut_off..cut_off + Duration::from_secs(2)).contains(&reported_staleness(&read.1)), "{read:?}");
+            machine.read(stale_consistency(Some(20_000)), PATIENCE).await.expect_err("it is older than that");
             let list = async |consistency| {
-                let scan = Scan {
+                let scan = KeyScanRequest {
                     from: Bytes::new(),
                     prefix: Bytes::new(),
                     keys_max: 9,
                     bytes_max: 0,
-                    values: false,
+                    with_values: false,
                 };
-                machine.node().list(scan, consistency, &[], Instant::now() + PATIENCE).await
+                machine.node().list_keys(scan, consistency, &[], Instant::now() + PATIENCE).await
             };
-            let page = list(stale(None)).await.expect("it has a replica of each shard");
+            let page = list(stale_consistency(None)).await.expect("it has a replica of each shard");
             assert_eq!(page.keys.len(), 1);
             assert!(page.staleness.is_some_and(|age| cut_off <= age), "{page:?}");
-            list(Consistency::Linearizable).await.expect_err("no majority confirms it");
-            list(stale(Some(20_000))).await.expect_err("it is older than that");
+            list(ReadConsistency::Linearizable).await.expect_err("no majority confirms it");
+            list(stale_consistency(Some(20_000))).await.expect_err("it is older than that");
         }
     });
 }
 
 /// When each write was acknowledged, and the count of mutations right after it.
 #[derive(Default)]
-struct Acknowledged(Mutex<Vec<(Instant, Revision)>>);
+struct AcknowledgedWrites(Mutex<Vec<(Instant, Revision)>>);
 
-impl Acknowledged {
-    fn all(&self) -> MutexGuard<'_, Vec<(Instant, Revision)>> {
+impl AcknowledgedWrites {
+    fn lock(&self) -> MutexGuard<'_, Vec<(Instant, Revision)>> {
         self.0.lock().expect("no panic")
     }
 
     /// Returns what a state must reflect that misses nothing acknowledged before `instant`.
-    fn before(&self, instant: Instant) -> Revision {
-        let all = self.all();
+    fn revision_before(&self, instant: Instant) -> Revision {
+        let all = self.lock();
         let before = all.iter().filter(|(at, _)| *at < instant).map(|(_, revision)| *revision);
         before.max().unwrap_or_default()
     }
@@ -182,13 +176,12 @@ impl Acknowledged {
 /// The bound holds against the history: a write acknowledged at `t` shows in every answer given at
 /// `a` with staleness `s` where `t < a - s`.
 #[test]
-fn the_admitted_age_is_never_exceeded() {
+fn reported_staleness_is_never_exceeded() {
     for seed in 1..=3 {
-        with_cluster([Duration::from_millis(600); 3], |machines, fabric| async move {
-            let latency =
-                Duration::from_millis([1, 5, 30][usize::try_from(seed).expect("small") % 3]);
+        with_lease_cluster([Duration::from_millis(600); 3], |machines, fabric| async move {
+            let latency = Duration::from_millis([1, 5, 30][usize::try_from(seed).expect("small") % 3]);
             fabric.set_latency(Duration::ZERO, latency);
-            let acknowledged = Acknowledged::default();
+            let acknowledged = AcknowledgedWrites::default();
             let end = Instant::now() + Duration::from_secs(7);
             let writer = async {
                 let mut next = 1;
@@ -196,7 +189,7 @@ fn the_admitted_age_is_never_exceeded() {
                     let through = &machines[next % 3];
                     let put = through.put(&next.to_string(), Duration::from_secs(3)).await;
                     if let Ok(written) = put {
-                        acknowledged.all().push((Instant::now(), written.header.applied));
+                        acknowledged.lock().push((Instant::now(), written.header.applied));
                     }
                     next += 1;
                     sleep(Duration::from_millis(7)).await;
@@ -206,9 +199,9 @@ fn the_admitted_age_is_never_exceeded() {
                 let mut random = rand::rngs::StdRng::seed_from_u64(seed);
                 while Instant::now() < end {
                     let one = random.random_range(0..3_usize);
-                    cut(&fabric, &machines[one], &machines[(one + 1) % 3]);
+                    cut_both_ways(&fabric, &machines[one], &machines[(one + 1) % 3]);
                     if random.random_bool(0.5) {
-                        cut(&fabric, &machines[one], &machines[(one + 2) % 3]);
+                        cut_both_ways(&fabric, &machines[one], &machines[(one + 2) % 3]);
                     }
                     sleep(Duration::from_millis(random.random_range(100..2_000))).await;
                     fabric.heal_all();
@@ -216,29 +209,26 @@ fn the_admitted_age_is_never_exceeded() {
                 }
             };
             let readers = machines.iter().map(|machine| async {
-                let mut answers = 0;
+                let mut responses = 0;
                 while Instant::now() < end {
-                    let max_ms = [None, Some(100), Some(800)][answers % 3];
+                    let max_ms = [None, Some(100), Some(800)][responses % 3];
                     let deadline = Instant::now() + Duration::from_millis(300);
-                    if let Ok(read) = machine.node().get(key(), stale(max_ms), deadline).await {
-                        let age = age(&read.guarantee);
-                        let due = acknowledged.before(Instant::now() - age);
-                        assert!(
-                            due <= read.header.applied,
-                            "seed {seed}: {due} is due in {read:?}"
-                        );
+                    if let Ok(read) = machine.node().get(test_key(), stale_consistency(max_ms), deadline).await {
+                        let age = reported_staleness(&read.guarantee);
+                        let due = acknowledged.revision_before(Instant::now() - age);
+                        assert!(due <= read.header.applied, "seed {seed}: {due} is due in {read:?}");
                         assert!(max_ms.is_none_or(|ms| age.as_millis() <= ms.into()));
-                        answers += 1;
+                        responses += 1;
                     }
                     sleep(Duration::from_millis(3)).await;
                 }
-                answers
+                responses
             });
             let readers = futures_util::future::join_all(readers);
-            let ((), (), answers) = tokio::join!(writer, faults, readers);
-            let written = acknowledged.all().len();
+            let ((), (), responses) = tokio::join!(writer, faults, readers);
+            let written = acknowledged.lock().len();
             assert!(30 < written, "seed {seed}: {written} writes");
-            assert!(answers.iter().all(|count| 50 < *count), "seed {seed}: {answers:?}");
+            assert!(responses.iter().all(|count| 50 < *count), "seed {seed}: {responses:?}");
         });
     }
 }

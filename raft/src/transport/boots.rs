@@ -11,104 +11,95 @@
 use std::collections::VecDeque;
 
 use steadfast_codec::limits::BOOTS_KEPT_MAX;
-use steadfast_codec::types::{Boot, DirectoryId};
-use steadfast_codec::{Decode, DecodeError, Encode, Sink, Source, layout};
+use steadfast_codec::types::{BootNumber, DirectoryId};
+use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout};
 use xxhash_rust::xxh3::xxh3_128;
 
-/// One boot of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Start {
-    /// Its number.
-    pub boot: Boot,
+pub struct BootRecord {
+    pub boot: BootNumber,
     /// Drawn at random for it.
     pub nonce: u64,
 }
 
 /// The boots of a node: the last [`BOOTS_KEPT_MAX`], and the hash of those before.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Boots {
+pub(crate) struct BootChain {
     /// The chain's hash before the first pair kept.
     base: u128,
     /// Ascending by one, never empty.
-    kept: VecDeque<Start>,
+    kept: VecDeque<BootRecord>,
 }
 
-/// The result of looking up a pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum BootLookup {
     /// It is in the list.
     Same,
     /// The list has another nonce for that number.
-    Other,
+    OtherNonce,
     /// The list ends before it.
     Later,
     /// It is older than all pairs kept, so the result is unknown.
     Forgotten,
 }
 
-impl Boots {
-    /// Returns the list after the first boot in `directory`.
-    pub fn first(directory: DirectoryId, nonce: u64) -> Self {
-        Self { base: directory.0, kept: VecDeque::from([Start { boot: Boot(1), nonce }]) }
+impl BootChain {
+    pub(crate) fn with_first_boot(directory: DirectoryId, nonce: u64) -> Self {
+        Self { base: directory.0, kept: VecDeque::from([BootRecord { boot: BootNumber(1), nonce }]) }
     }
 
-    /// Adds the next boot.
-    pub fn add(&mut self, nonce: u64) {
-        let boot = Boot(self.last().boot.0 + 1);
-        self.kept.push_back(Start { boot, nonce });
+    pub(crate) fn add_boot(&mut self, nonce: u64) {
+        let boot = BootNumber(self.last_boot().boot.0 + 1);
+        self.kept.push_back(BootRecord { boot, nonce });
         while BOOTS_KEPT_MAX < self.kept.len() {
             let oldest = self.kept.pop_front().expect("the list is not empty");
-            self.base = link(self.base, oldest);
+            self.base = extend_chain_hash(self.base, oldest);
         }
     }
 
-    /// Returns the last boot.
-    pub fn last(&self) -> Start {
+    pub(crate) fn last_boot(&self) -> BootRecord {
         *self.kept.back().expect("a list of starts has at least one")
     }
 
-    /// Returns the hash over all boots.
-    pub fn hash(&self) -> u128 {
-        self.kept.iter().fold(self.base, |hash, start| link(hash, *start))
+    pub(crate) fn chain_hash(&self) -> u128 {
+        self.kept.iter().fold(self.base, |hash, start| extend_chain_hash(hash, *start))
     }
 
-    /// Looks a pair up.
-    pub fn find(&self, start: Start) -> Found {
-        if self.last().boot < start.boot {
-            return Found::Later;
+    pub(crate) fn find_boot(&self, start: BootRecord) -> BootLookup {
+        if self.last_boot().boot < start.boot {
+            return BootLookup::Later;
         }
         match self.kept.iter().find(|kept| kept.boot == start.boot) {
-            None => Found::Forgotten,
-            Some(kept) if kept.nonce == start.nonce => Found::Same,
-            Some(_) => Found::Other,
+            None => BootLookup::Forgotten,
+            Some(kept) if kept.nonce == start.nonce => BootLookup::Same,
+            Some(_) => BootLookup::OtherNonce,
         }
     }
 }
 
-impl Encode for Boots {
-    fn put(&self, out: &mut impl Sink) {
+impl Encode for BootChain {
+    fn put(&self, out: &mut impl ByteSink) {
         (self.base, self.kept[0].boot).put(out);
-        out.list16(self.kept.iter().map(|start| start.nonce));
+        out.put_list16(self.kept.iter().map(|start| start.nonce));
     }
 }
 
-impl Decode for Boots {
-    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+impl Decode for BootChain {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         let (base, first, count): (u128, u64, u16) = input.read()?;
         let count = u64::from(count);
         if count == 0 || (BOOTS_KEPT_MAX as u64) < count || first == 0 {
             return Err(DecodeError::invalid(format!("a list of {count} starts from {first}")));
         }
-        let end =
-            first.checked_add(count).ok_or(DecodeError::OutOfBounds { what: "boot number" })?;
-        let kept = (first..end).map(|boot| Ok(Start { boot: Boot(boot), nonce: input.read()? }));
+        let end = first.checked_add(count).ok_or(DecodeError::OutOfBounds { what: "boot number" })?;
+        let kept = (first..end).map(|boot| Ok(BootRecord { boot: BootNumber(boot), nonce: input.read()? }));
         Ok(Self { base, kept: kept.collect::<Result<_, _>>()? })
     }
 }
 
-layout!(struct Start { boot, nonce });
+layout!(struct BootRecord { boot, nonce });
 
-fn link(hash: u128, start: Start) -> u128 {
+fn extend_chain_hash(hash: u128, start: BootRecord) -> u128 {
     let mut bytes = [0; 32];
     bytes[..16].copy_from_slice(&hash.to_be_bytes());
     bytes[16..24].copy_from_slice(&start.boot.0.to_be_bytes());

@@ -8,85 +8,83 @@ use steadfast_codec::types::GroupId;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::frame::{Frame, FrameReader, GOODBYE, Outgoing};
-use super::hello::{Member, ReadError};
-use super::refusal::Refusal;
+use super::frame::{FrameWriteBuffer, GOODBYE, PeerFrame, PeerFrameReader};
+use super::hello::{ClusterMemberId, HandshakeReadError};
+use super::refusal::ConnectionRefusal;
 
 /// Timeout for sending the reason when closing a connection.
 pub(super) const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why a connection ended, or was not made.
 #[derive(Debug)]
-pub(super) enum End {
+pub(super) enum DisconnectReason {
     /// The stream broke, or was never established.
     Lost(io::Error),
-    /// The peer sent its reason for closing. `Some`: it is a member whose word on this counts.
-    Told(Refusal, Option<Member>),
-    /// This end closes.
-    Closing(Refusal),
+    /// The peer sent its reason for closing. `Some`: it is an authenticated member.
+    ClosedByPeer(ConnectionRefusal, Option<ClusterMemberId>),
+    ClosedLocally(ConnectionRefusal),
     /// The acceptor is about to stop, and has answered all requests.
-    Answered,
+    Drained,
 }
 
-impl fmt::Display for End {
+impl fmt::Display for DisconnectReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Lost(error) => error.fmt(f),
-            Self::Told(refusal, _) => write!(f, "the peer says: {refusal}"),
-            Self::Closing(refusal) => write!(f, "refused here: {refusal}"),
-            Self::Answered => f.write_str("the peer is stopping, and all requests are complete"),
+            Self::ClosedByPeer(refusal, _) => write!(f, "the peer says: {refusal}"),
+            Self::ClosedLocally(refusal) => write!(f, "refused here: {refusal}"),
+            Self::Drained => f.write_str("the peer is stopping, and all requests are complete"),
         }
     }
 }
 
-impl End {
+impl DisconnectReason {
     /// Ranks how informative this is, for a node with several addresses.
-    pub(super) fn weight(&self) -> u8 {
+    pub(super) fn informativeness(&self) -> u8 {
         match self {
-            Self::Lost(_) | Self::Answered => 0,
-            Self::Closing(_) => 1,
-            Self::Told(refusal, _) if refusal.stops() => 3,
-            Self::Told(..) => 2,
+            Self::Lost(_) | Self::Drained => 0,
+            Self::ClosedLocally(_) => 1,
+            Self::ClosedByPeer(refusal, _) if refusal.requires_node_stop() => 3,
+            Self::ClosedByPeer(..) => 2,
         }
     }
 }
 
-impl From<io::Error> for End {
+impl From<io::Error> for DisconnectReason {
     fn from(error: io::Error) -> Self {
         Self::Lost(error)
     }
 }
 
-impl From<DecodeError> for End {
+impl From<DecodeError> for DisconnectReason {
     fn from(malformed: DecodeError) -> Self {
-        Self::Closing(malformed.into())
+        Self::ClosedLocally(malformed.into())
     }
 }
 
-impl From<ReadError> for End {
-    fn from(unread: ReadError) -> Self {
+impl From<HandshakeReadError> for DisconnectReason {
+    fn from(unread: HandshakeReadError) -> Self {
         match unread {
-            ReadError::Lost(error) => Self::Lost(error),
-            ReadError::Refused(refusal) => Self::Closing(refusal),
+            HandshakeReadError::Lost(error) => Self::Lost(error),
+            HandshakeReadError::Refused(refusal) => Self::ClosedLocally(refusal),
         }
     }
 }
 
 /// Flushes pending bytes, then sends the reason for closing.
-pub(super) async fn say_goodbye<W, R>(
-    mut outgoing: Outgoing,
+pub(super) async fn send_goodbye<W, R>(
+    mut outgoing: FrameWriteBuffer,
     writer: &mut W,
-    reader: &mut FrameReader<R>,
-    refusal: &Refusal,
+    reader: &mut PeerFrameReader<R>,
+    refusal: &ConnectionRefusal,
 ) where
     W: AsyncWrite + Unpin,
     R: AsyncRead + Unpin,
 {
     let body = refusal.encode();
-    outgoing.push(Frame { kind: GOODBYE, group: GroupId::default(), correlation: 0, body });
+    outgoing.push(PeerFrame { kind: GOODBYE, group: GroupId::default(), correlation: 0, body });
     let steps = async {
         outgoing.flush(writer).await?;
-        hang_up(writer, reader).await
+        shutdown_and_drain(writer, reader).await
     };
     // The connection ends either way.
     drop(timeout(GOODBYE_TIMEOUT, steps).await);
@@ -94,14 +92,14 @@ pub(super) async fn say_goodbye<W, R>(
 
 /// Shuts down the write side, and reads until the peer closes too. Closing a socket with unread bytes discards what it
 /// has sent, including the reason.
-pub(super) async fn hang_up<W, R>(writer: &mut W, reader: &mut FrameReader<R>) -> io::Result<()>
+pub(super) async fn shutdown_and_drain<W, R>(writer: &mut W, reader: &mut PeerFrameReader<R>) -> io::Result<()>
 where
     W: AsyncWrite + Unpin,
     R: AsyncRead + Unpin,
 {
     writer.shutdown().await?;
     loop {
-        reader.fill().await?;
-        reader.discard();
+        reader.fill_buffer().await?;
+        reader.discard_buffered();
     }
 }

@@ -16,135 +16,130 @@ use std::io;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use steadfast_codec::limits;
-use steadfast_codec::types::Boot;
+use steadfast_codec::types::BootNumber;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::closing::{End, say_goodbye};
-use super::frame::{FrameReader, Outgoing};
-use super::hello::{Hello, Member, PeerInfo, Purpose};
+use super::closing::{DisconnectReason, send_goodbye};
+use super::frame::{FrameWriteBuffer, PeerFrameReader};
+use super::hello::{ClusterMemberId, ConnectionPurpose, HandshakeHello, HandshakeInfo};
 use super::peer_state::PeerState;
-use super::refusal::{Code, Refusal};
-use super::{Inner, handshake};
-use crate::sys::net::{Address, Stream};
+use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
+use super::{PeerTransportInner, handshake};
+use crate::sys::net::{PeerAddress, PeerStream};
 
-/// A stream to an authenticated peer.
-pub(super) struct Connection {
-    pub(super) stream: Stream,
-    pub(super) member: Option<Member>,
+pub(super) struct AuthenticatedStream {
+    pub(super) stream: PeerStream,
+    pub(super) member: Option<ClusterMemberId>,
     /// The boot of the peer's process.
-    pub(super) boot: Boot,
-    /// Where it was dialled.
-    pub(super) address: Address,
+    pub(super) boot: BootNumber,
+    pub(super) address: PeerAddress,
 }
 
-/// No address led to the peer.
-pub(super) struct ConnectError {
+/// Every address of the peer failed.
+pub(super) struct PeerConnectError {
     /// The address with the most informative failure.
-    pub(super) address: Address,
-    /// That failure.
-    pub(super) end: End,
+    pub(super) address: PeerAddress,
+    pub(super) cause: DisconnectReason,
 }
 
 /// Connects to a peer and runs the handshake.
-pub(super) async fn connect(
-    inner: &Inner,
+pub(super) async fn connect_to_peer(
+    inner: &PeerTransportInner,
     known: &PeerState,
-    purpose: Purpose,
-) -> Result<Connection, ConnectError> {
-    let addresses = known.places();
-    let presented = (inner.callbacks.present)();
-    let Some(own) = presented.member else {
-        let refusal = Refusal::new(Code::WrongCluster, "this node belongs to no cluster yet");
+    purpose: ConnectionPurpose,
+) -> Result<AuthenticatedStream, PeerConnectError> {
+    let addresses = known.candidate_addresses();
+    let info = (inner.callbacks.handshake_info)();
+    let Some(own) = info.member else {
+        let refusal =
+            ConnectionRefusal::new(ConnectionRefusalCode::WrongCluster, "this node belongs to no cluster yet");
         let address = addresses.into_iter().next().expect("a peer is listed somewhere");
-        return Err(ConnectError { address, end: End::Closing(refusal) });
+        return Err(PeerConnectError { address, cause: DisconnectReason::ClosedLocally(refusal) });
     };
-    let own_address = presented.peer.clone();
-    let hello = Hello { purpose, to: Some(known.node), presented };
-    let judge = |theirs: &Hello| {
+    let own_address = info.peer.clone();
+    let hello = HandshakeHello { purpose, to: Some(known.node), info };
+    let judge = |theirs: &HandshakeHello| {
         handshake::check_callee(own, known.node, theirs)?;
-        handshake::check_address(own.node, &own_address, &theirs.presented)?;
-        (inner.callbacks.accept)(&theirs.presented)
+        handshake::check_distinct_address(own.node, &own_address, &theirs.info)?;
+        (inner.callbacks.accept)(&theirs.info)
     };
-    let (connection, theirs) = reach(inner, &addresses, &hello, judge).await?;
-    known.note(&theirs);
+    let (connection, theirs) = connect_to_any(inner, &addresses, &hello, judge).await?;
+    known.record_handshake(&theirs);
     Ok(connection)
 }
 
 /// Connects to the first node that responds at one of `addresses`, runs the handshake, and validates it.
-pub(super) async fn reach(
-    inner: &Inner,
-    addresses: &[Address],
-    hello: &Hello,
-    judge: impl Fn(&Hello) -> Result<(), Refusal>,
-) -> Result<(Connection, PeerInfo), ConnectError> {
+pub(super) async fn connect_to_any(
+    inner: &PeerTransportInner,
+    addresses: &[PeerAddress],
+    hello: &HandshakeHello,
+    judge: impl Fn(&HandshakeHello) -> Result<(), ConnectionRefusal>,
+) -> Result<(AuthenticatedStream, HandshakeInfo), PeerConnectError> {
     let deadline = Instant::now() + limits::HANDSHAKE_TIMEOUT;
     let resolve = async |address| (address, inner.net.resolve(address).await);
     let dial = async |address, place| (address, inner.net.connect(&place).await);
     let mut resolving: FuturesUnordered<_> = addresses.iter().map(resolve).collect();
     let mut dialling = FuturesUnordered::new();
-    let mut missed: Option<ConnectError> = None;
+    let mut missed: Option<PeerConnectError> = None;
     let tries = async {
         loop {
-            let (address, end) = tokio::select! {
+            let (address, cause) = tokio::select! {
                 biased;
                 Some((address, places)) = resolving.next() => match places {
                     Ok(places) => {
                         dialling.extend(places.into_iter().map(|place| dial(address, place)));
                         continue;
                     }
-                    Err(error) => (address, End::Lost(error)),
+                    Err(error) => (address, DisconnectReason::Lost(error)),
                 },
                 Some((address, stream)) = dialling.next() => {
                     let left = deadline.saturating_duration_since(Instant::now());
                     let others = u32::try_from(resolving.len() + dialling.len()).unwrap_or(u32::MAX);
-                    let greeting = async { greet(inner, stream?, hello, &judge).await };
+                    let greeting = async { handshake_on_stream(inner, stream?, hello, &judge).await };
                     match timeout(left / others.saturating_add(1), greeting).await {
                         Ok(Ok((stream, theirs))) => return Some((address.clone(), stream, theirs)),
-                        Ok(Err(end)) => (address, end),
-                        Err(_late) => (address, late(address)),
+                        Ok(Err(cause)) => (address, cause),
+                        Err(_late) => (address, connect_timeout_error(address)),
                     }
                 }
                 else => return None,
             };
-            if missed.as_ref().is_none_or(|missed| missed.end.weight() < end.weight()) {
-                missed = Some(ConnectError { address: address.clone(), end });
+            if missed.as_ref().is_none_or(|missed| missed.cause.informativeness() < cause.informativeness()) {
+                missed = Some(PeerConnectError { address: address.clone(), cause });
             }
         }
     };
     let reached = timeout_at(deadline, tries).await;
     let Ok(Some((address, stream, theirs))) = reached else {
         let address = addresses.first().expect("there is one at least");
-        return Err(
-            missed.unwrap_or_else(|| ConnectError { address: address.clone(), end: late(address) })
-        );
+        return Err(missed
+            .unwrap_or_else(|| PeerConnectError { address: address.clone(), cause: connect_timeout_error(address) }));
     };
-    let presented = theirs.presented;
-    let (member, boot) = (presented.member, presented.start().boot);
-    Ok((Connection { stream, member, boot, address }, presented))
+    let presented = theirs.info;
+    let (member, boot) = (presented.member, presented.current_boot().boot);
+    Ok((AuthenticatedStream { stream, member, boot, address }, presented))
 }
 
-fn late(address: &Address) -> End {
+fn connect_timeout_error(address: &PeerAddress) -> DisconnectReason {
     io::Error::new(io::ErrorKind::TimedOut, format!("no handshake with {address}")).into()
 }
 
-/// Runs the handshake on a new stream.
-async fn greet(
-    inner: &Inner,
-    mut stream: Stream,
-    hello: &Hello,
-    judge: &impl Fn(&Hello) -> Result<(), Refusal>,
-) -> Result<(Stream, Hello), End> {
-    let refusal = match handshake::dial(&*inner.net, &inner.token, &mut stream, hello.clone()).await
-    {
+async fn handshake_on_stream(
+    inner: &PeerTransportInner,
+    mut stream: PeerStream,
+    hello: &HandshakeHello,
+    judge: &impl Fn(&HandshakeHello) -> Result<(), ConnectionRefusal>,
+) -> Result<(PeerStream, HandshakeHello), DisconnectReason> {
+    let refusal = match handshake::handshake_as_dialler(&*inner.net, &inner.token, &mut stream, hello.clone()).await {
         Ok(theirs) => match judge(&theirs) {
             Ok(()) => return Ok((stream, theirs)),
             Err(refusal) => refusal,
         },
-        Err(End::Closing(refusal)) if refusal.code == Code::Token => refusal,
+        Err(DisconnectReason::ClosedLocally(refusal)) if refusal.code == ConnectionRefusalCode::Token => refusal,
         Err(end) => return Err(end),
     };
     // Send the reason to the peer, best effort.
-    let mut reader = FrameReader::new(&mut stream.reader);
-    say_goodbye(Outgoing::default(), &mut stream.writer, &mut reader, &refusal).await;
-    Err(End::Closing(refusal))
+    let mut reader = PeerFrameReader::new(&mut stream.reader);
+    send_goodbye(FrameWriteBuffer::default(), &mut stream.writer, &mut reader, &refusal).await;
+    Err(DisconnectReason::ClosedLocally(refusal))
 }

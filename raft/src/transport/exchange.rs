@@ -1,7 +1,7 @@
 //! The status that two nodes exchange once a second: identity, durable log position, time, the health of disks and
 //! replicas, and the inputs of leader balancing.
 //!
-//! Version 4 is version 3 followed by [`Health`]. It is sent only to peers that run release 0.3 or later.
+//! Version 4 is version 3 followed by [`NodeHealthReport`]. It is sent only to peers that run release 0.3 or later.
 //!
 //! # Addresses
 //!
@@ -20,14 +20,14 @@
 //! ```
 
 use bytes::{Bytes, BytesMut};
-use steadfast_codec::types::{Boot, GroupId, LogTime, NodeId, ReplicaId, Role, Sequence};
+use steadfast_codec::types::{BootNumber, GroupId, LogTime, NodeId, ReplicaId, ReplicaRole, WalSequence};
 use steadfast_codec::{
-    Decode, DecodeError, Encode, Format, List, NODES, Optional, Sink, Source, TruncatedText,
-    layout, limits,
+    ByteSink, ByteSource, Decode, DecodeError, Encode, FieldFormat, ListFormat, NODES, OptionFormat,
+    TruncatedTextFormat, layout, limits,
 };
 
-use super::boots::Start;
-use crate::sys::net::Address;
+use super::boots::BootRecord;
+use crate::sys::net::PeerAddress;
 
 const VERSION: u8 = 4;
 /// The version of releases 0.1 and 0.2.
@@ -35,15 +35,15 @@ const VERSION_WITHOUT_HEALTH: u8 = 3;
 /// Most replicas of a node: one of each shard.
 const REPLICAS_MAX: usize = limits::SHARDS_MAX as usize + 1;
 
-/// The body of an exchange and of its response.
+/// The body of a status exchange and of its response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Exchange {
+pub struct StatusExchange {
     /// The hash over all boots of the sender's directory.
     pub hash: u128,
     /// The last of them: the sender's process.
-    pub start: Start,
+    pub boot: BootRecord,
     /// The last durable sequence of its log.
-    pub synced: Sequence,
+    pub synced: WalSequence,
     /// Its wall clock, in Unix milliseconds.
     pub wall_ms: u64,
     /// Bytes that can still be written to the disk that holds its data. See `disk_total_bytes`.
@@ -51,18 +51,17 @@ pub struct Exchange {
     /// Total bytes of this disk. 0: unknown.
     pub disk_total_bytes: u64,
     /// The replicas that it hosts, or should host.
-    pub replicas: Vec<ReplicaFacts>,
-    /// Whether it can be asked to lead.
-    pub standing: Eligibility,
+    pub replicas: Vec<ReplicaReport>,
+    pub eligibility: LeaderEligibility,
     /// The recent leadership transfers that it knows of, from the last minutes.
-    pub moves: Vec<LeaderTransfer>,
+    pub transfers: Vec<LeaderTransferRecord>,
     /// Its health. `None`: one of the two nodes runs a release before 0.3.
-    pub health: Option<Health>,
+    pub health: Option<NodeHealthReport>,
 }
 
-/// What a node reports so that its peers can speak for it in their status.
+/// A node's health, which its peers include in their status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Health {
+pub struct NodeHealthReport {
     /// Why it is not ready, if it is not.
     pub unready: Option<String>,
     /// Accounted bytes of all its replicas.
@@ -74,45 +73,40 @@ pub struct Health {
     /// Keys that its replicas have recently evicted while it served an import.
     pub import_evicted_keys: u64,
     /// Where it serves clients, once it does.
-    pub ports: Option<Ports>,
+    pub ports: Option<ClientPorts>,
 }
 
 /// The ports that clients are redirected to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ports {
-    /// For HTTP.
+pub struct ClientPorts {
     pub http: u16,
     /// For Redis Cluster clients, if it is open.
     pub redis_cluster: Option<u16>,
 }
 
 /// A field that takes no bytes when it is absent. It must be the last.
-struct Trailing;
+struct OptionalTrailingField;
 
-impl<T: Encode + Decode> Format<Option<T>> for Trailing {
-    fn put(&self, field: &Option<T>, out: &mut impl Sink) {
+impl<T: Encode + Decode> FieldFormat<Option<T>> for OptionalTrailingField {
+    fn put(&self, field: &Option<T>, out: &mut impl ByteSink) {
         if let Some(field) = field {
             field.put(out);
         }
     }
 
-    fn get(&self, input: &mut impl Source) -> Result<Option<T>, DecodeError> {
-        input.end().is_err().then(|| input.read()).transpose()
+    fn get(&self, input: &mut impl ByteSource) -> Result<Option<T>, DecodeError> {
+        input.expect_end().is_err().then(|| input.read()).transpose()
     }
 }
 
-/// A node's report on one of its replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReplicaFacts {
-    /// Its group.
+pub struct ReplicaReport {
     pub group: GroupId,
-    /// Which replica of it.
     pub replica: ReplicaId,
-    /// Its role in the group.
-    pub role: Role,
+    pub role: ReplicaRole,
     /// Whether it leads and a quorum has recently confirmed that: a leader that has lost its quorum still considers
     /// itself the leader.
-    pub leads: bool,
+    pub is_confirmed_leader: bool,
     /// The current time of the group's log, where it is known.
     pub log_time: Option<LogTime>,
     /// The index of the last entry in its log.
@@ -127,11 +121,10 @@ pub struct ReplicaFacts {
     pub behind: Vec<(ReplicaId, u64)>,
 }
 
-/// Whether a node can be asked to lead. The numbers are on the wire.
+/// Whether a node can take leadership. The numbers are on the wire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Eligibility {
-    /// It can.
+pub enum LeaderEligibility {
     #[default]
     Ready = 0,
     /// It is about to stop.
@@ -143,16 +136,12 @@ pub enum Eligibility {
 /// A requested leadership transfer. A new leader must know of earlier ones: transfers of a shard are rate-limited, and
 /// an operator's choice holds for a while.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaderTransfer {
-    /// Which group.
+pub struct LeaderTransferRecord {
     pub group: GroupId,
-    /// The intended leader.
     pub to: NodeId,
     /// The number of the term in which the old leader was asked.
     pub term: u64,
-    /// Who requested it.
     pub cause: TransferCause,
-    /// How long ago.
     pub age_ms: u32,
 }
 
@@ -162,77 +151,70 @@ pub struct LeaderTransfer {
 pub enum TransferCause {
     /// The shard's leader preference order.
     Preference = 0,
-    /// An operator.
     Operator = 1,
 }
 
-layout!(struct Exchange {
-    hash, start, synced, wall_ms, disk_free_bytes, disk_total_bytes,
-    replicas: List::U32(REPLICAS_MAX, "number of replicas"),
-    standing,
-    moves: List::U32(limits::MOVES_KEPT_MAX, "number of transfers"),
-    health: Trailing,
+layout!(struct StatusExchange {
+    hash, boot, synced, wall_ms, disk_free_bytes, disk_total_bytes,
+    replicas: ListFormat::U32(REPLICAS_MAX, "number of replicas"),
+    eligibility,
+    transfers: ListFormat::U32(limits::TRANSFERS_KEPT_MAX, "number of transfers"),
+    health: OptionalTrailingField,
 });
-layout!(struct Health {
-    unready: Optional(TruncatedText),
+layout!(struct NodeHealthReport {
+    unready: OptionFormat(TruncatedTextFormat),
     memory_bytes, memory_bytes_max, is_memory_full, import_evicted_keys, ports,
 });
-layout!(struct Ports { http, redis_cluster });
-layout!(struct ReplicaFacts {
-    group, replica, role, leads, log_time, last, applied, bytes, keys,
-    behind: List::U32(limits::NODES_MAX, "number of lagging replicas"),
+layout!(struct ClientPorts { http, redis_cluster });
+layout!(struct ReplicaReport {
+    group, replica, role, is_confirmed_leader, log_time, last, applied, bytes, keys,
+    behind: ListFormat::U32(limits::NODES_MAX, "number of lagging replicas"),
 });
-layout!(enum Eligibility as u8, "node's eligibility", [Self::Ready, Self::Draining, Self::DiskFull]);
-layout!(struct LeaderTransfer { group, to, term, cause, age_ms });
+layout!(enum LeaderEligibility as u8, "node's eligibility", [Self::Ready, Self::Draining, Self::DiskFull]);
+layout!(struct LeaderTransferRecord { group, to, term, cause, age_ms });
 layout!(enum TransferCause as u8, "transfer's cause", [Self::Preference, Self::Operator]);
-layout!(struct SeenAddress { node, boot, address });
+layout!(struct GossipedAddress { node, boot, address });
 
-impl Exchange {
-    /// Returns the bytes.
-    pub fn encode(&self) -> Bytes {
-        (self.version(), self).to_bytes()
+impl StatusExchange {
+    pub(crate) fn encode(&self) -> Bytes {
+        (self.format_version(), self).to_bytes()
     }
 
-    /// Reads what [`Exchange::encode`] returned.
-    pub fn decode(body: Bytes) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(body: Bytes) -> Result<Self, DecodeError> {
         let is_old = body.first() == Some(&VERSION_WITHOUT_HEALTH);
         let version = if is_old { VERSION_WITHOUT_HEALTH } else { VERSION };
         let exchange = Self::from_versioned(body, version, "an exchange")?;
-        if exchange.version() != version {
+        if exchange.format_version() != version {
             return Err(DecodeError::invalid("an exchange's length does not fit its version"));
         }
         Ok(exchange)
     }
 
-    fn version(&self) -> u8 {
+    fn format_version(&self) -> u8 {
         if self.health.is_some() { VERSION } else { VERSION_WITHOUT_HEALTH }
     }
 }
 
 const ADDRESSES_VERSION: u8 = 1;
 
-/// A gossiped address of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SeenAddress {
-    /// Which one.
+pub(crate) struct GossipedAddress {
     pub node: NodeId,
     /// The boot that advertised it.
-    pub boot: Boot,
+    pub boot: BootNumber,
     /// Where its peers reach it.
-    pub address: Address,
+    pub address: PeerAddress,
 }
 
-/// Returns the bytes.
-pub fn encode_addresses(seen: &[SeenAddress]) -> Bytes {
+pub(crate) fn encode_addresses(seen: &[GossipedAddress]) -> Bytes {
     let mut body = BytesMut::with_capacity(3 + 40 * seen.len());
     ADDRESSES_VERSION.put(&mut body);
-    body.list16(seen.iter());
+    body.put_list16(seen.iter());
     body.freeze()
 }
 
-/// Reads what [`encode_addresses`] returned.
-pub fn decode_addresses(mut body: Bytes) -> Result<Vec<SeenAddress>, DecodeError> {
-    body.version(ADDRESSES_VERSION, "a list of addresses")?;
+pub(crate) fn decode_addresses(mut body: Bytes) -> Result<Vec<GossipedAddress>, DecodeError> {
+    body.expect_version(ADDRESSES_VERSION, "a list of addresses")?;
     let seen = NODES.get(&mut body)?;
-    body.end().map(|()| seen)
+    body.expect_end().map(|()| seen)
 }

@@ -11,10 +11,10 @@
 //!
 //! | kind     | from     | body                                                     |
 //! |----------|----------|----------------------------------------------------------|
-//! | 1 .. 127 | dialler  | a request, see [`Kind`]                                  |
+//! | 1 .. 127 | dialler  | a request, see [`PeerRequestKind`]                                  |
 //! | 128      | acceptor | the answer                                               |
 //! | 129      | acceptor | a refusal: reason `u8`, text                             |
-//! | 130      | either   | goodbye: why the connection ends, see [`super::refusal`] |
+//! | 130      | either   | goodbye: why the connection ends, see [`super::test_refusal`] |
 //! | 131      | acceptor | go away: send no more requests; earlier ones complete    |
 //!
 //! Outgoing frames are coalesced into as few writes as possible.
@@ -24,21 +24,19 @@ use std::io::{self, IoSlice};
 
 use bytes::{Buf, Bytes, BytesMut};
 use steadfast_codec::types::GroupId;
-use steadfast_codec::{Decode, DecodeError, Encode, Sink, TruncatedText, layout, limits};
+use steadfast_codec::{ByteSink, Decode, DecodeError, Encode, TruncatedTextFormat, layout, limits};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// Bytes in front of a frame's body.
-pub const HEAD_BYTES: usize = 21;
+pub(crate) const HEAD_BYTES: usize = 21;
 /// Most bytes of a frame's body.
-pub const BODY_BYTES_MAX: usize = limits::FRAME_BYTES_MAX - HEAD_BYTES;
+pub(crate) const BODY_BYTES_MAX: usize = limits::FRAME_BYTES_MAX - HEAD_BYTES;
 
-/// The kind of a response.
-pub(super) const ANSWER: u8 = 128;
-/// The kind of a refusal.
+pub(super) const RESPONSE: u8 = 128;
 pub(super) const REFUSED: u8 = 129;
 /// The kind of the last frame of a connection that one end closes for a reason.
 pub(super) const GOODBYE: u8 = 130;
-/// The kind by which an acceptor that is about to stop asks for no more requests.
+/// Sent by an acceptor that is shutting down, to stop new requests.
 pub(super) const GO_AWAY: u8 = 131;
 
 /// Bodies up to this size are copied out of the receive buffer: an entry that stays in memory must not pin the frames
@@ -47,21 +45,18 @@ const COPIED_BYTES_MAX: usize = 16 << 10;
 /// Minimum buffer space for a read.
 const READ_BYTES: usize = 64 << 10;
 
-/// What a request asks for. The numbers are on the wire.
+/// The numbers are on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
-pub enum Kind {
+pub enum PeerRequestKind {
     /// Raft: append entries, or a heartbeat.
     Append = 1,
-    /// Raft: grant a vote.
     Vote = 2,
     /// Raft: would a vote be granted?
     PreVote = 3,
     /// Raft: campaign now.
     TransferLeader = 4,
-    /// Starts a snapshot transfer.
     SnapshotBegin = 5,
-    /// A chunk of that snapshot.
     SnapshotChunk = 6,
     /// The snapshot is complete: install it.
     SnapshotFinish = 7,
@@ -86,7 +81,6 @@ pub enum Kind {
     Need = 37,
     /// Messages for subscribers there.
     Publish = 38,
-    /// Asks for the node's subscriptions.
     Listeners = 39,
     /// Limit this group's growth to this many bytes, or shrink it. From a node that is half full, to the leader.
     Room = 40,
@@ -103,11 +97,10 @@ pub enum Kind {
     /// Bootstrap: forget that claim.
     Release = 34,
     /// Bootstrap: create the group that you were claimed for.
-    Found = 35,
+    InitializeGroup = 35,
 }
 
-impl Kind {
-    /// All kinds.
+impl PeerRequestKind {
     pub const ALL: [Self; 26] = [
         Self::Append,
         Self::Vote,
@@ -134,11 +127,10 @@ impl Kind {
         Self::View,
         Self::Claim,
         Self::Release,
-        Self::Found,
+        Self::InitializeGroup,
     ];
 
-    /// Returns the kind with this number, if there is one.
-    pub fn from_tag(tag: u8) -> Option<Self> {
+    pub(crate) fn from_tag(tag: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| *kind as u8 == tag)
     }
 }
@@ -146,45 +138,34 @@ impl Kind {
 /// The peer did not execute the request, and will not.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
-pub struct Refused {
-    /// The machine-readable reason.
-    pub reason: Reason,
-    /// The human-readable reason.
+pub struct PeerRequestRefusal {
+    pub reason: PeerRefusalReason,
     pub text: String,
 }
 
 /// Why a request was refused. The numbers are on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Reason {
+pub enum PeerRefusalReason {
     /// The peer does not know this kind of request, or not on this connection.
     UnknownKind = 1,
-    /// A body that it cannot read.
     Malformed = 2,
     /// It hosts no such replica.
     NoReplica = 3,
     /// It must not do this yet.
     NotNow = 4,
-    /// It is overloaded.
     Overloaded = 5,
     /// The replica there has stopped.
     Halted = 6,
 }
 
-impl Reason {
-    const ALL: [Self; 6] = [
-        Self::UnknownKind,
-        Self::Malformed,
-        Self::NoReplica,
-        Self::NotNow,
-        Self::Overloaded,
-        Self::Halted,
-    ];
+impl PeerRefusalReason {
+    const ALL: [Self; 6] =
+        [Self::UnknownKind, Self::Malformed, Self::NoReplica, Self::NotNow, Self::Overloaded, Self::Halted];
 }
 
-impl Refused {
-    /// Makes a refusal.
-    pub fn new(reason: Reason, text: impl Into<String>) -> Self {
+impl PeerRequestRefusal {
+    pub(crate) fn new(reason: PeerRefusalReason, text: impl Into<String>) -> Self {
         Self { reason, text: text.into() }
     }
 
@@ -197,51 +178,49 @@ impl Refused {
     }
 }
 
-layout!(struct Refused { reason, text: TruncatedText });
-layout!(enum Reason as u8, "refusal's reason", Self::ALL);
+layout!(struct PeerRequestRefusal { reason, text: TruncatedTextFormat });
+layout!(enum PeerRefusalReason as u8, "refusal's reason", Self::ALL);
 
-impl From<DecodeError> for Refused {
+impl From<DecodeError> for PeerRequestRefusal {
     fn from(malformed: DecodeError) -> Self {
-        Self::new(Reason::Malformed, format!("malformed bytes: {malformed}"))
+        Self::new(PeerRefusalReason::Malformed, format!("malformed bytes: {malformed}"))
     }
 }
 
-/// One frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Frame {
+pub(super) struct PeerFrame {
     pub(super) kind: u8,
     pub(super) group: GroupId,
     pub(super) correlation: u64,
     pub(super) body: Bytes,
 }
 
-impl Frame {
+impl PeerFrame {
     /// Returns its size on the wire.
     pub(super) fn len(&self) -> usize {
         HEAD_BYTES + self.body.len()
     }
 
     /// Writes all but the body.
-    pub(super) fn put_head(&self, buffer: &mut BytesMut) {
+    pub(super) fn encode_header(&self, buffer: &mut BytesMut) {
         assert!(self.len() <= limits::FRAME_BYTES_MAX, "frames are bounded where they are queued");
-        buffer.len32(self.len() - 4);
+        buffer.put_len32(self.len() - 4);
         (self.kind, self.group, self.correlation).put(buffer);
     }
 }
 
-/// Cuts a byte stream into frames.
-pub(super) struct FrameReader<R> {
+pub(super) struct PeerFrameReader<R> {
     reader: R,
     buffer: BytesMut,
 }
 
-impl<R: AsyncRead + Unpin> FrameReader<R> {
+impl<R: AsyncRead + Unpin> PeerFrameReader<R> {
     pub(super) fn new(reader: R) -> Self {
         Self { reader, buffer: BytesMut::new() }
     }
 
     /// Reads some bytes, not necessarily a whole frame. Cancel-safe.
-    pub(super) async fn fill(&mut self) -> io::Result<()> {
+    pub(super) async fn fill_buffer(&mut self) -> io::Result<()> {
         self.buffer.reserve(READ_BYTES);
         match self.reader.read_buf(&mut self.buffer).await? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
@@ -249,18 +228,16 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// Whether all buffered bytes have been consumed.
     pub(super) fn is_empty(&self) -> bool {
         self.buffer.is_empty()
     }
 
-    /// Throws away what was read.
-    pub(super) fn discard(&mut self) {
+    pub(super) fn discard_buffered(&mut self) {
         self.buffer.clear();
     }
 
     /// Takes the next complete frame.
-    pub(super) fn next(&mut self) -> Result<Option<Frame>, DecodeError> {
+    pub(super) fn next_frame(&mut self) -> Result<Option<PeerFrame>, DecodeError> {
         let Some(head) = self.buffer.first_chunk::<HEAD_BYTES>() else { return Ok(None) };
         let (len, kind, group, correlation): (u32, _, _, _) = Decode::from_bytes(&head[..])?;
         let len = (len as usize).saturating_add(4);
@@ -272,7 +249,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             return Ok(None);
         }
         self.buffer.advance(HEAD_BYTES);
-        Ok(Some(Frame { kind, group, correlation, body: self.take_body(len - HEAD_BYTES) }))
+        Ok(Some(PeerFrame { kind, group, correlation, body: self.take_body(len - HEAD_BYTES) }))
     }
 
     fn take_body(&mut self, count: usize) -> Bytes {
@@ -290,9 +267,8 @@ const SLICES_MAX: usize = 128;
 /// Up to so many bytes, frames are copied together: one plain write costs the system less than a vectored one.
 const JOINED_BYTES_MAX: usize = 8 << 10;
 
-/// Bytes waiting to be written to a stream.
 #[derive(Default)]
-pub(super) struct Outgoing {
+pub(super) struct FrameWriteBuffer {
     chunks: VecDeque<Bytes>,
     /// What follows the chunks: heads, and small bodies.
     tail: BytesMut,
@@ -301,11 +277,11 @@ pub(super) struct Outgoing {
     is_unflushed: bool,
 }
 
-impl Outgoing {
-    pub(super) fn push(&mut self, frame: Frame) {
+impl FrameWriteBuffer {
+    pub(super) fn push(&mut self, frame: PeerFrame) {
         self.bytes += frame.len();
         self.is_unflushed = true;
-        frame.put_head(&mut self.tail);
+        frame.encode_header(&mut self.tail);
         if frame.body.len() <= JOINED_BYTES_MAX.saturating_sub(self.tail.len()) {
             self.tail.extend_from_slice(&frame.body);
         } else {
@@ -317,8 +293,7 @@ impl Outgoing {
         !self.is_unflushed
     }
 
-    /// Returns how many bytes wait.
-    pub(super) fn bytes(&self) -> usize {
+    pub(super) fn pending_bytes(&self) -> usize {
         self.bytes
     }
 

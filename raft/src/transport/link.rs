@@ -1,7 +1,7 @@
 //! The client side of a peer connection: the request queue and the requests in flight.
 //!
 //! A link outlives its connections: it is closed while there is none. A request is either refused at once, and then
-//! certainly never sent ([`NotSent`]), or queued; once queued it ends in a response, a refusal, or [`NoAnswer::Lost`]
+//! certainly never sent ([`RequestNotSent`]), or queued; once queued it ends in a response, a refusal, or [`PeerResponseError::Lost`]
 //! when the connection ends.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -17,211 +17,192 @@ use steadfast_codec::limits::{FRAMES_INFLIGHT_MAX, SEND_QUEUE_BYTES_MAX};
 use steadfast_codec::types::{GroupId, NodeId};
 use tokio::sync::{Notify, oneshot};
 
-use super::frame::{ANSWER, BODY_BYTES_MAX, Frame, Kind, Outgoing, REFUSED, Refused};
+use super::frame::{
+    BODY_BYTES_MAX, FrameWriteBuffer, PeerFrame, PeerRequestKind, PeerRequestRefusal, REFUSED, RESPONSE,
+};
 
 /// Why a request was not even queued: the other end will never see it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotSent {
-    /// There is no connection.
+pub(crate) enum RequestNotSent {
     #[error("there is no connection to {node}")]
-    NotConnected {
-        /// The target node.
-        node: NodeId,
-    },
+    NotConnected { node: NodeId },
     /// Too much is in flight already.
     #[error("{what} to {node} are at their limit of {bound}")]
-    Full {
-        /// The target node.
-        node: NodeId,
-        /// Which bound.
-        what: &'static str,
-        /// Its value.
-        bound: usize,
-    },
+    QueueFull { node: NodeId, what: &'static str, bound: usize },
     /// No frame can hold it.
     #[error("a body of {bytes} bytes does not fit into a frame of {BODY_BYTES_MAX}")]
-    TooLarge {
-        /// Its size.
-        bytes: usize,
-    },
+    TooLarge { bytes: usize },
 }
 
 /// Why a queued request got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoAnswer {
+pub enum PeerResponseError {
     /// The connection ended first. Whether the peer executed the request is unknown.
     #[error("the connection to {node} closed before the response arrived")]
-    Lost {
-        /// The target node.
-        node: NodeId,
-    },
+    Lost { node: NodeId },
     /// The peer did not execute it, and will not.
     #[error(transparent)]
-    Refused(#[from] Refused),
+    Refused(#[from] PeerRequestRefusal),
 }
 
 /// A pending response. Dropping it discards the response, but does not cancel the request.
 #[derive(Debug)]
-pub struct Waiting {
+pub struct PendingPeerResponse {
     node: NodeId,
-    answer: oneshot::Receiver<Result<Bytes, Refused>>,
+    response: oneshot::Receiver<Result<Bytes, PeerRequestRefusal>>,
 }
 
-impl Future for Waiting {
-    type Output = Result<Bytes, NoAnswer>;
+impl Future for PendingPeerResponse {
+    type Output = Result<Bytes, PeerResponseError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.answer).poll(cx).map(|answer| match answer {
-            Ok(answer) => answer.map_err(NoAnswer::Refused),
-            Err(_closed) => Err(NoAnswer::Lost { node: self.node }),
+        Pin::new(&mut self.response).poll(cx).map(|response| match response {
+            Ok(response) => response.map_err(PeerResponseError::Refused),
+            Err(_closed) => Err(PeerResponseError::Lost { node: self.node }),
         })
     }
 }
 
 /// The client side of successive connections to one node. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Link(Arc<Shared>);
+pub(super) struct PeerLink(Arc<PeerLinkShared>);
 
-struct Shared {
+struct PeerLinkShared {
     node: NodeId,
     /// A `std` mutex: it is held for a few steps and never while waiting.
-    state: Mutex<State>,
+    state: Mutex<PeerLinkState>,
     /// Tells the connection that the queue is not empty.
     wake: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct PeerLinkState {
     open: bool,
-    queue: VecDeque<Frame>,
+    queue: VecDeque<PeerFrame>,
     /// Bytes of frames that are queued or being written.
     unsent_bytes: usize,
     /// By correlation id.
-    unanswered: BTreeMap<u64, oneshot::Sender<Result<Bytes, Refused>>>,
+    inflight: BTreeMap<u64, oneshot::Sender<Result<Bytes, PeerRequestRefusal>>>,
     correlation: u64,
 }
 
-impl fmt::Debug for Link {
+impl fmt::Debug for PeerLink {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Link({})", self.0.node)
     }
 }
 
-impl Link {
+impl PeerLink {
     pub(super) fn new(node: NodeId) -> Self {
         let state = Mutex::default();
-        Self(Arc::new(Shared { node, state, wake: Notify::new() }))
+        Self(Arc::new(PeerLinkShared { node, state, wake: Notify::new() }))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, PeerLinkState> {
         self.0.state.lock().expect("no step below panics")
     }
 
-    /// Queues a request.
-    pub(super) fn request(
+    pub(super) fn enqueue_request(
         &self,
-        kind: Kind,
+        kind: PeerRequestKind,
         group: GroupId,
         body: Bytes,
-    ) -> Result<Waiting, NotSent> {
+    ) -> Result<PendingPeerResponse, RequestNotSent> {
         let node = self.0.node;
         if BODY_BYTES_MAX < body.len() {
-            return Err(NotSent::TooLarge { bytes: body.len() });
+            return Err(RequestNotSent::TooLarge { bytes: body.len() });
         }
-        let mut state = self.state();
-        state.check(node, body.len())?;
+        let mut state = self.lock_state();
+        state.check_can_enqueue(node, body.len())?;
         state.correlation += 1;
-        let frame = Frame { kind: kind as u8, group, correlation: state.correlation, body };
-        let (sender, answer) = oneshot::channel();
+        let frame = PeerFrame { kind: kind as u8, group, correlation: state.correlation, body };
+        let (sender, response) = oneshot::channel();
         state.unsent_bytes += frame.len();
-        state.unanswered.insert(frame.correlation, sender);
+        state.inflight.insert(frame.correlation, sender);
         state.queue.push_back(frame);
         drop(state);
         self.0.wake.notify_one();
-        Ok(Waiting { node, answer })
+        Ok(PendingPeerResponse { node, response })
     }
 
-    /// Whether there is a connection.
     pub(super) fn is_open(&self) -> bool {
-        self.state().open
+        self.lock_state().open
     }
 
     /// Opens the link for as long as the returned value lives.
-    pub(super) fn open(&self) -> Opened {
-        let mut state = self.state();
+    pub(super) fn open(&self) -> OpenLinkGuard {
+        let mut state = self.lock_state();
         assert!(!state.open, "a link has one connection at a time");
         state.open = true;
         drop(state);
-        Opened(self.clone())
+        OpenLinkGuard(self.clone())
     }
 
     /// Accepts no more requests. Queued ones are still sent and answered.
     pub(super) fn close(&self) {
-        self.state().open = false;
+        self.lock_state().open = false;
     }
 
     /// Whether every request has been answered.
-    pub(super) fn is_answered(&self) -> bool {
-        self.state().unanswered.is_empty()
+    pub(super) fn is_drained(&self) -> bool {
+        self.lock_state().inflight.is_empty()
     }
 
-    /// Waits until something may be queued.
-    pub(super) async fn queued(&self) {
+    pub(super) async fn wait_for_queued(&self) {
         self.0.wake.notified().await;
     }
 
     /// Moves all queued frames to the write buffer. Earlier ones must have been written by now.
-    pub(super) fn drain(&self, outgoing: &mut Outgoing) {
+    pub(super) fn drain_queue_into(&self, outgoing: &mut FrameWriteBuffer) {
         assert!(outgoing.is_empty(), "the bytes being written stay counted until they are");
-        let mut state = self.state();
+        let mut state = self.lock_state();
         let queue = std::mem::take(&mut state.queue);
-        state.unsent_bytes = queue.iter().map(Frame::len).sum();
+        state.unsent_bytes = queue.iter().map(PeerFrame::len).sum();
         drop(state);
         queue.into_iter().for_each(|frame| outgoing.push(frame));
     }
 
-    /// Delivers a response to its waiter.
-    pub(super) fn answer(&self, frame: Frame) -> Result<(), DecodeError> {
-        let answer = match frame.kind {
-            ANSWER => Ok(frame.body),
-            REFUSED => Err(Refused::decode(frame.body)?),
+    pub(super) fn deliver_response(&self, frame: PeerFrame) -> Result<(), DecodeError> {
+        let response = match frame.kind {
+            RESPONSE => Ok(frame.body),
+            REFUSED => Err(PeerRequestRefusal::decode(frame.body)?),
             other => return Err(DecodeError::Invalid(format!("a response of kind {other}"))),
         };
-        let sender = self.state().unanswered.remove(&frame.correlation);
+        let sender = self.lock_state().inflight.remove(&frame.correlation);
         let sender = sender.ok_or_else(|| DecodeError::invalid("a response without a request"))?;
         // The waiter is gone if its deadline has passed.
-        drop(sender.send(answer));
+        drop(sender.send(response));
         Ok(())
     }
 }
 
-impl State {
-    fn check(&self, node: NodeId, body_bytes: usize) -> Result<(), NotSent> {
+impl PeerLinkState {
+    fn check_can_enqueue(&self, node: NodeId, body_bytes: usize) -> Result<(), RequestNotSent> {
         if !self.open {
-            return Err(NotSent::NotConnected { node });
+            return Err(RequestNotSent::NotConnected { node });
         }
-        if FRAMES_INFLIGHT_MAX <= self.unanswered.len() {
+        if FRAMES_INFLIGHT_MAX <= self.inflight.len() {
             let (what, bound) = ("pending requests", FRAMES_INFLIGHT_MAX);
-            return Err(NotSent::Full { node, what, bound });
+            return Err(RequestNotSent::QueueFull { node, what, bound });
         }
         if SEND_QUEUE_BYTES_MAX < self.unsent_bytes + body_bytes {
             let (what, bound) = ("bytes in flight", SEND_QUEUE_BYTES_MAX);
-            return Err(NotSent::Full { node, what, bound });
+            return Err(RequestNotSent::QueueFull { node, what, bound });
         }
         Ok(())
     }
 }
 
 /// An open link. Dropping it closes the link and fails unanswered requests.
-pub(super) struct Opened(Link);
+pub(super) struct OpenLinkGuard(PeerLink);
 
-impl Drop for Opened {
+impl Drop for OpenLinkGuard {
     fn drop(&mut self) {
-        let mut state = self.0.state();
+        let mut state = self.0.lock_state();
         state.open = false;
         state.unsent_bytes = 0;
         let queue = std::mem::take(&mut state.queue);
-        let unanswered = std::mem::take(&mut state.unanswered);
+        let unanswered = std::mem::take(&mut state.inflight);
         drop(state);
         drop((queue, unanswered));
     }

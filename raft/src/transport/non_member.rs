@@ -3,110 +3,98 @@
 use bytes::Bytes;
 use steadfast_codec::types::{GroupId, NodeId};
 
-use super::closing::End;
-use super::frame::{Kind, Refused};
-use super::hello::{Hello, PeerInfo, Purpose};
-use super::link::{Link, NoAnswer, NotSent};
+use super::closing::DisconnectReason;
+use super::frame::{PeerRequestKind, PeerRequestRefusal};
+use super::hello::{ConnectionPurpose, HandshakeHello, HandshakeInfo};
+use super::link::{PeerLink, PeerResponseError, RequestNotSent};
 use super::peer_state::PeerState;
-use super::refusal::{Code, Refusal};
-use super::{Transport, connect, dialled};
-use crate::sys::net::Address;
+use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
+use super::{PeerTransport, connect, outbound};
+use crate::sys::net::PeerAddress;
 
 /// The error for an address that speaks HTTP.
-pub const CLIENT_PORT: &str =
-    "is a node's HTTP port; use its peer address, as in its --advertise-peer";
+pub(crate) const CLIENT_PORT_MESSAGE: &str = "is a node's HTTP port; use its peer address, as in its --advertise-peer";
 
-/// Why a request to a non-member failed.
 #[derive(Debug, thiserror::Error)]
-pub enum AskError {
-    /// The request was not sent.
+pub(crate) enum NonMemberRequestError {
     #[error("the request to {address} was not sent: {why}")]
-    NotSent {
-        /// Where it should be.
-        address: Address,
-        /// What went wrong.
-        why: String,
-    },
+    NotSent { address: PeerAddress, why: String },
     /// The request was not sent, because the address speaks HTTP.
-    #[error("{address} {CLIENT_PORT}")]
-    ClientPort {
-        /// Where that is.
-        address: Address,
-    },
+    #[error("{address} {CLIENT_PORT_MESSAGE}")]
+    ClientPort { address: PeerAddress },
     /// The request was sent but not answered: its outcome is unknown.
     #[error("{address} did not respond")]
-    Lost {
-        /// Where it is.
-        address: Address,
-    },
-    /// One of the two ends rejected the handshake.
+    Lost { address: PeerAddress },
     #[error("the handshake with {address} was refused: {refusal}")]
-    TurnedAway {
-        /// Where it is.
-        address: Address,
+    HandshakeRejected {
+        address: PeerAddress,
         /// Why, and what to do.
-        refusal: Refusal,
+        refusal: ConnectionRefusal,
     },
-    /// It refused.
     #[error("{address} refused: {refused}")]
-    Refused {
-        /// Where it is.
-        address: Address,
-        /// Why it refused.
-        refused: Refused,
-    },
+    Refused { address: PeerAddress, refused: PeerRequestRefusal },
 }
 
-impl Transport {
+impl PeerTransport {
     /// Sends a request to any node at `address`, member or not, and waits for the response: for bootstrap.
-    pub async fn ask(&self, address: &Address, kind: Kind, body: Bytes) -> Result<Bytes, AskError> {
-        let presented = (self.inner.callbacks.present)();
-        let hello = Hello { purpose: Purpose::Bootstrap, to: None, presented };
+    pub(crate) async fn request_non_member(
+        &self,
+        address: &PeerAddress,
+        kind: PeerRequestKind,
+        body: Bytes,
+    ) -> Result<Bytes, NonMemberRequestError> {
+        let info = (self.inner.callbacks.handshake_info)();
+        let hello = HandshakeHello { purpose: ConnectionPurpose::Bootstrap, to: None, info };
         let places = std::slice::from_ref(address);
-        let reached = connect::reach(&self.inner, places, &hello, |_| Ok(())).await;
-        let not_sent = |why: String| AskError::NotSent { address: address.clone(), why };
-        let (connection, theirs) = reached.map_err(|missed| not_reached(address, missed.end))?;
+        let reached = connect::connect_to_any(&self.inner, places, &hello, |_| Ok(())).await;
+        let not_sent = |why: String| NonMemberRequestError::NotSent { address: address.clone(), why };
+        let (connection, theirs) = reached.map_err(|missed| not_sent_error(address, missed.cause))?;
         let node = theirs.member.map_or(NodeId::default(), |member| member.node);
-        let (link, known) = (Link::new(node), PeerState::new(node, address.clone()));
+        let (link, known) = (PeerLink::new(node), PeerState::new(node, address.clone()));
         let opened = link.open();
-        let asked = link.request(kind, GroupId::default(), body);
-        let waiting = asked.map_err(|error: NotSent| not_sent(error.to_string()))?;
-        let serving = dialled::serve(&self.inner, &known, &link, connection);
-        let answer = tokio::select! {
+        let asked = link.enqueue_request(kind, GroupId::default(), body);
+        let waiting = asked.map_err(|error: RequestNotSent| not_sent(error.to_string()))?;
+        let serving = outbound::serve_outbound(&self.inner, &known, &link, connection);
+        let response = tokio::select! {
             biased;
-            answer = waiting => Some(answer),
+            response = waiting => Some(response),
             _end = serving => None,
         };
         drop(opened);
-        match answer {
-            Some(Ok(answer)) => Ok(answer),
-            Some(Err(NoAnswer::Refused(refused))) => {
-                Err(AskError::Refused { address: address.clone(), refused })
+        match response {
+            Some(Ok(response)) => Ok(response),
+            Some(Err(PeerResponseError::Refused(refused))) => {
+                Err(NonMemberRequestError::Refused { address: address.clone(), refused })
             }
-            Some(Err(NoAnswer::Lost { .. })) | None => {
-                Err(AskError::Lost { address: address.clone() })
+            Some(Err(PeerResponseError::Lost { .. })) | None => {
+                Err(NonMemberRequestError::Lost { address: address.clone() })
             }
         }
     }
 
     /// Returns the self-description of the node at `address`.
-    pub async fn meet(&self, address: &Address) -> Result<PeerInfo, AskError> {
-        let presented = (self.inner.callbacks.present)();
-        let hello = Hello { purpose: Purpose::Bootstrap, to: None, presented };
+    pub(crate) async fn fetch_node_info(&self, address: &PeerAddress) -> Result<HandshakeInfo, NonMemberRequestError> {
+        let info = (self.inner.callbacks.handshake_info)();
+        let hello = HandshakeHello { purpose: ConnectionPurpose::Bootstrap, to: None, info };
         let places = std::slice::from_ref(address);
-        match connect::reach(&self.inner, places, &hello, |_| Ok(())).await {
+        match connect::connect_to_any(&self.inner, places, &hello, |_| Ok(())).await {
             Ok((_connection, theirs)) => Ok(theirs),
-            Err(missed) => Err(not_reached(address, missed.end)),
+            Err(missed) => Err(not_sent_error(address, missed.cause)),
         }
     }
 }
 
-/// Explains why no request was sent to `address`.
-fn not_reached(address: &Address, end: End) -> AskError {
+fn not_sent_error(address: &PeerAddress, end: DisconnectReason) -> NonMemberRequestError {
     let address = address.clone();
     match end {
-        End::Closing(Refusal { code: Code::ClientPort, .. }) => AskError::ClientPort { address },
-        End::Told(refusal, _) | End::Closing(refusal) => AskError::TurnedAway { address, refusal },
-        End::Lost(_) | End::Answered => AskError::NotSent { address, why: end.to_string() },
+        DisconnectReason::ClosedLocally(ConnectionRefusal { code: ConnectionRefusalCode::ClientPort, .. }) => {
+            NonMemberRequestError::ClientPort { address }
+        }
+        DisconnectReason::ClosedByPeer(refusal, _) | DisconnectReason::ClosedLocally(refusal) => {
+            NonMemberRequestError::HandshakeRejected { address, refusal }
+        }
+        DisconnectReason::Lost(_) | DisconnectReason::Drained => {
+            NonMemberRequestError::NotSent { address, why: end.to_string() }
+        }
     }
 }

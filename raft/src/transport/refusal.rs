@@ -1,31 +1,28 @@
 //! Why an end closes a connection, or never opens it.
 //!
 //! On the wire: `code u8 | text`. A code that this version does not know is read as
-//! [`Code::Other`], so that a newer node's error text still arrives.
+//! [`ConnectionRefusalCode::Other`], so that a newer node's error text still arrives.
 
 use bytes::Bytes;
 use steadfast_codec::types::NodeId;
-use steadfast_codec::{DecodeError, Encode, Source, TruncatedText, Via, layout};
+use steadfast_codec::{ByteSource, ConvertedFormat, DecodeError, Encode, TruncatedTextFormat, layout};
 
-/// Why one end rejects the other.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
-pub struct Refusal {
-    /// The machine-readable reason.
-    pub code: Code,
-    /// The reason and the remedy, for people.
+pub struct ConnectionRefusal {
+    pub code: ConnectionRefusalCode,
+    /// Human-readable reason and remedy.
     pub text: String,
 }
 
 /// Why one end rejects the other. The numbers are on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Code {
+pub enum ConnectionRefusalCode {
     /// For a reason that this version does not know.
     Other = 0,
     /// The bytes are not this protocol.
     Garbage = 1,
-    /// The versions do not match.
     Version = 2,
     /// The clusters differ, or one end belongs to none.
     WrongCluster = 3,
@@ -41,7 +38,7 @@ pub enum Code {
     CopiedDirectory = 8,
     /// The node is known with another directory.
     OtherDirectory = 9,
-    /// Nothing was heard for too long.
+    /// Nothing was received in time.
     Silent = 10,
     /// A newer connection took this one's place.
     Replaced = 11,
@@ -53,7 +50,7 @@ pub enum Code {
     ClientPort = 14,
 }
 
-impl Code {
+impl ConnectionRefusalCode {
     const ALL: [Self; 15] = [
         Self::Other,
         Self::Garbage,
@@ -73,31 +70,29 @@ impl Code {
     ];
 }
 
-impl Refusal {
-    /// Makes a refusal.
-    pub fn new(code: Code, text: impl Into<String>) -> Self {
+impl ConnectionRefusal {
+    pub(crate) fn new(code: ConnectionRefusalCode, text: impl Into<String>) -> Self {
         Self { code, text: text.into() }
     }
 
-    /// Tells a node that it was removed from the cluster.
-    pub fn left(node: NodeId) -> Self {
+    pub(crate) fn node_removed(node: NodeId) -> Self {
         let text = format!(
             "{node} was removed from the cluster; its data is on other nodes; to reuse this \
              machine, start a node on an empty directory and add it"
         );
-        Self::new(Code::Left, text)
+        Self::new(ConnectionRefusalCode::Left, text)
     }
 
     /// Whether a node that receives this must stop: its directory was replaced or rolled back, so that voting could
     /// break a promise (invariant 8), or it was removed from the cluster.
-    pub fn stops(&self) -> bool {
+    pub(crate) fn requires_node_stop(&self) -> bool {
         matches!(
             self.code,
-            Code::OldBoot
-                | Code::LostLog
-                | Code::CopiedDirectory
-                | Code::OtherDirectory
-                | Code::Left
+            ConnectionRefusalCode::OldBoot
+                | ConnectionRefusalCode::LostLog
+                | ConnectionRefusalCode::CopiedDirectory
+                | ConnectionRefusalCode::OtherDirectory
+                | ConnectionRefusalCode::Left
         )
     }
 
@@ -111,16 +106,21 @@ impl Refusal {
     }
 }
 
-/// A code that is unknown here is read as [`Code::Other`].
-const CODE: Via<Code, u8> = Via(
+/// A code that is unknown here is read as [`ConnectionRefusalCode::Other`].
+const CODE: ConvertedFormat<ConnectionRefusalCode, u8> = ConvertedFormat(
     |code| *code as u8,
-    |tag| Ok(Code::ALL.into_iter().find(|code| *code as u8 == tag).unwrap_or(Code::Other)),
+    |tag| {
+        Ok(ConnectionRefusalCode::ALL
+            .into_iter()
+            .find(|code| *code as u8 == tag)
+            .unwrap_or(ConnectionRefusalCode::Other))
+    },
 );
 
-layout! { struct Refusal { code: CODE, text: TruncatedText } }
+layout! { struct ConnectionRefusal { code: CODE, text: TruncatedTextFormat } }
 
-impl From<DecodeError> for Refusal {
+impl From<DecodeError> for ConnectionRefusal {
     fn from(malformed: DecodeError) -> Self {
-        Self::new(Code::Garbage, format!("malformed bytes: {malformed}"))
+        Self::new(ConnectionRefusalCode::Garbage, format!("malformed bytes: {malformed}"))
     }
 }

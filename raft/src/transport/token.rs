@@ -25,111 +25,101 @@ use sha2::Sha256;
 use steadfast_codec::limits;
 use subtle::ConstantTimeEq;
 
-use super::hello::{MAC_BYTES, Message};
-use super::refusal::{Code, Refusal};
+use super::hello::{HandshakeMessage, MAC_BYTES};
+use super::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 use crate::sys::net::Nonce;
 
-/// A secret. The default is none.
+/// The cluster's shared secret. The default is none.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Token(Arc<[u8]>);
+pub struct ClusterToken(Arc<[u8]>);
 
-/// Why a text cannot be a token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadToken {
-    /// It has too few or too many bytes.
+pub enum InvalidTokenError {
     #[error(
         "a token must be {} to {} bytes, but this one has {bytes}",
         limits::TOKEN_BYTES_MIN,
         limits::TOKEN_BYTES_MAX
     )]
-    Length {
-        /// How many it has.
-        bytes: usize,
-    },
+    Length { bytes: usize },
     /// It has a byte that no HTTP header can carry.
     #[error("a token must be printable ASCII, without spaces")]
-    Bytes,
+    InvalidByte,
 }
 
-impl Token {
-    /// Makes a token of what a file holds; space around it is not part of it.
-    pub fn new(text: &[u8]) -> Result<Self, BadToken> {
+impl ClusterToken {
+    /// Parses a token file's contents, trimming surrounding whitespace.
+    pub fn new(text: &[u8]) -> Result<Self, InvalidTokenError> {
         let text = text.trim_ascii();
         if !text.iter().all(u8::is_ascii_graphic) {
-            return Err(BadToken::Bytes);
+            return Err(InvalidTokenError::InvalidByte);
         }
         match text.len() {
             limits::TOKEN_BYTES_MIN..=limits::TOKEN_BYTES_MAX => Ok(Self(text.into())),
-            bytes => Err(BadToken::Length { bytes }),
+            bytes => Err(InvalidTokenError::Length { bytes }),
         }
     }
 
-    /// Whether there is one.
     pub fn is_set(&self) -> bool {
         !self.0.is_empty()
     }
 
     /// Whether `presented` is this token. The timing reveals only the length.
-    pub fn is(&self, presented: &[u8]) -> bool {
+    pub fn matches(&self, presented: &[u8]) -> bool {
         self.0.ct_eq(presented).into()
     }
 }
 
-impl fmt::Debug for Token {
+impl fmt::Debug for ClusterToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.is_set() { "Token(secret)" } else { "Token(none)" })
     }
 }
 
-/// Which end a MAC is of.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum End {
+pub(super) enum HandshakeSide {
     Dialler,
     Acceptor,
 }
 
 /// The handshake messages so far, keyed with the token.
-pub(super) struct Transcript(Hmac<Sha256>);
+pub(super) struct HandshakeTranscript(Hmac<Sha256>);
 
-impl Transcript {
-    pub(super) fn new(token: &Token) -> Self {
+impl HandshakeTranscript {
+    pub(super) fn new(token: &ClusterToken) -> Self {
         Self(Hmac::new_from_slice(&token.0).expect("HMAC takes keys of any length"))
     }
 
     /// Adds a message, re-encoded by this end: its meaning counts, not the bytes received.
-    pub(super) fn add(&mut self, message: &Message) {
+    pub(super) fn add(&mut self, message: &HandshakeMessage) {
         self.0.update(&message.encode());
     }
 
-    /// Returns the proof of the dialler, with its nonce.
-    pub(super) fn prove(&mut self, nonce: Nonce) -> Message {
-        let mac = self.clone_with(&nonce, End::Dialler).finalize().into_bytes().into();
-        Message::Proof { nonce, mac }
+    pub(super) fn dialler_proof(&mut self, nonce: Nonce) -> HandshakeMessage {
+        let mac = self.mac_with_nonce(&nonce, HandshakeSide::Dialler).finalize().into_bytes().into();
+        HandshakeMessage::Proof { nonce, mac }
     }
 
-    /// Returns the seal of the acceptor.
-    pub(super) fn seal(&self) -> Message {
-        Message::Seal(self.clone_with(&[], End::Acceptor).finalize().into_bytes().into())
+    pub(super) fn acceptor_seal(&self) -> HandshakeMessage {
+        HandshakeMessage::Seal(self.mac_with_nonce(&[], HandshakeSide::Acceptor).finalize().into_bytes().into())
     }
 
-    /// Checks the MAC of `end`.
-    pub(super) fn check(
+    pub(super) fn verify_mac(
         &self,
-        end: End,
+        end: HandshakeSide,
         nonce: &[u8],
         mac: &[u8; MAC_BYTES],
-    ) -> Result<(), Refusal> {
-        self.clone_with(nonce, end).verify_slice(mac).map_err(|_differs| {
+    ) -> Result<(), ConnectionRefusal> {
+        self.mac_with_nonce(nonce, end).verify_slice(mac).map_err(|_differs| {
             let text = "the tokens of these two nodes differ, or one of them has none; start all \
                         nodes of the cluster with the same --token-file";
-            Refusal::new(Code::Token, text)
+            ConnectionRefusal::new(ConnectionRefusalCode::Token, text)
         })
     }
 
-    fn clone_with(&self, nonce: &[u8], end: End) -> Hmac<Sha256> {
+    fn mac_with_nonce(&self, nonce: &[u8], end: HandshakeSide) -> Hmac<Sha256> {
         let label: &[u8] = match end {
-            End::Dialler => b"dialler",
-            End::Acceptor => b"acceptor",
+            HandshakeSide::Dialler => b"dialler",
+            HandshakeSide::Acceptor => b"acceptor",
         };
         self.0.clone().chain_update(nonce).chain_update(label)
     }

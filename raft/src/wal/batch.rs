@@ -14,17 +14,16 @@
 //! segment in bytes, 8; then come records, as in every other batch. Zeros pad a batch to its
 //! length.
 
-use steadfast_codec::types::{Boot, DirectoryId, Sequence};
-use steadfast_codec::{Encode, LittleEndian, Source, layout};
+use steadfast_codec::types::{BootNumber, DirectoryId, WalSequence};
+use steadfast_codec::{ByteSource, Encode, LittleEndian, layout};
 
-use super::record::Record;
-use super::secret::{SECRET_BYTES, Secret};
+use super::record::WalRecord;
+use super::secret::{ChecksumSeed, SECRET_BYTES};
 
 /// The unit of lengths on disk, and the grid on which recovery looks for headers.
 pub(super) const BLOCK_BYTES: usize = 4096;
-/// Bytes of a batch header.
 pub(super) const HEADER_BYTES: usize = 88;
-/// Bytes of a head's payload before its records: the secret and the length of the segment.
+/// Bytes of a head's payload before its records: the seed and the segment length.
 pub(super) const HEAD_BYTES: usize = SECRET_BYTES + 8;
 /// How every header begins; the version of the format follows.
 pub(super) const MAGIC: [u8; 7] = *b"sfwal\r\n";
@@ -36,49 +35,43 @@ pub(super) const VERSION: u8 = 1;
 pub(super) struct SegmentId(pub(super) u64);
 
 impl SegmentId {
-    /// Returns the segment that comes after this one.
     pub(super) fn next(self) -> Self {
         Self(self.0 + 1)
     }
 }
 
-/// A batch header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Header {
+pub(super) struct WalBatchHeader {
     /// The directory that the log belongs to.
     pub(super) directory: DirectoryId,
-    /// The segment that the batch lies in.
     pub(super) segment: SegmentId,
     /// Where in the segment it lies, in bytes. A head lies at 0.
     pub(super) offset: u64,
     /// The boot that wrote it.
-    pub(super) boot: Boot,
-    /// Its number.
-    pub(super) sequence: Sequence,
+    pub(super) boot: BootNumber,
+    pub(super) sequence: WalSequence,
     /// The last batch for which a sync had returned when this one was composed.
-    pub(super) synced: Sequence,
+    pub(super) synced: WalSequence,
     /// The oldest segment that is still needed once this batch is written.
-    pub(super) first: SegmentId,
+    pub(super) oldest_needed: SegmentId,
     /// Its length on disk, padding included, in units of [`BLOCK_BYTES`].
     pub(super) blocks: u32,
-    /// Bytes of the payload.
     pub(super) len: u32,
-    /// Checksum of the payload.
     pub(super) payload_crc: u32,
 }
 
 layout!(struct SegmentId { 0 });
-layout!(struct Header {
-    directory, segment, offset, boot, sequence, synced, first, blocks, len, payload_crc,
+layout!(struct WalBatchHeader {
+    directory, segment, offset, boot, sequence, synced, oldest_needed, blocks, len, payload_crc,
 });
 
-impl Header {
+impl WalBatchHeader {
     /// Returns its length on disk in bytes, padding included.
-    pub(super) fn span(&self) -> u64 {
+    pub(super) fn disk_bytes(&self) -> u64 {
         u64::from(self.blocks) * BLOCK_BYTES as u64
     }
 
-    fn encode(&self, secret: Secret) -> [u8; HEADER_BYTES] {
+    fn encode(&self, secret: ChecksumSeed) -> [u8; HEADER_BYTES] {
         let mut out = Vec::with_capacity(HEADER_BYTES);
         (MAGIC, VERSION, self).put(&mut LittleEndian(&mut out));
         secret.crc(&out).put(&mut LittleEndian(&mut out));
@@ -87,7 +80,7 @@ impl Header {
 
     /// Reads the header that begins `bytes`, whose checksum is not yet verified. `None` if these
     /// bytes are no header of this version.
-    pub(super) fn read(bytes: &[u8]) -> Option<Self> {
+    pub(super) fn parse_unverified(bytes: &[u8]) -> Option<Self> {
         let mut input = LittleEndian(bytes.get(..HEADER_BYTES)?);
         if input.read() != Ok((MAGIC, VERSION)) {
             return None;
@@ -95,52 +88,48 @@ impl Header {
         input.read().ok()
     }
 
-    /// Returns whether the header that begins `bytes` was written under `secret`.
-    pub(super) fn verifies(bytes: &[u8], secret: Secret) -> bool {
+    /// Whether the header at the start of `bytes` verifies with seed `secret`.
+    pub(super) fn has_valid_checksum(bytes: &[u8], secret: ChecksumSeed) -> bool {
         let body = HEADER_BYTES - 4;
-        bytes.len() >= HEADER_BYTES
-            && secret.crc(&bytes[..body]).to_le_bytes() == bytes[body..HEADER_BYTES]
+        bytes.len() >= HEADER_BYTES && secret.crc(&bytes[..body]).to_le_bytes() == bytes[body..HEADER_BYTES]
     }
 
     /// Returns the payload of the batch that begins `bytes`, if it is whole and as written.
-    pub(super) fn payload<'a>(&self, bytes: &'a [u8], secret: Secret) -> Option<&'a [u8]> {
+    pub(super) fn verified_payload<'a>(&self, bytes: &'a [u8], secret: ChecksumSeed) -> Option<&'a [u8]> {
         let payload = bytes.get(HEADER_BYTES..)?.get(..self.len as usize)?;
-        let fits = HEADER_BYTES as u64 + u64::from(self.len) <= self.span();
+        let fits = HEADER_BYTES as u64 + u64::from(self.len) <= self.disk_bytes();
         (fits && secret.crc(payload) == self.payload_crc).then_some(payload)
     }
 }
 
-/// Returns the secret that the head which begins `bytes` carries in clear.
-pub(super) fn head_secret(bytes: &[u8]) -> Option<Secret> {
+/// Returns the plaintext seed of the segment head at the start of `bytes`.
+pub(super) fn read_head_seed(bytes: &[u8]) -> Option<ChecksumSeed> {
     bytes.get(HEADER_BYTES..)?.read().ok()
 }
 
 /// The one buffer that batches are composed in. Payloads are copied once, into it.
 #[derive(Debug, Default)]
-pub(super) struct BatchBuffer {
+pub(super) struct WalBatchBuffer {
     bytes: Vec<u8>,
 }
 
-impl BatchBuffer {
-    /// Begins a batch.
-    pub(super) fn begin(&mut self) {
+impl WalBatchBuffer {
+    pub(super) fn begin_batch(&mut self) {
         self.bytes.clear();
         self.bytes.resize(HEADER_BYTES, 0);
     }
 
-    /// Begins a head.
-    pub(super) fn begin_head(&mut self, secret: Secret, segment_bytes: u64) {
-        self.begin();
+    pub(super) fn begin_segment_head(&mut self, secret: ChecksumSeed, segment_bytes: u64) {
+        self.begin_batch();
         (secret, segment_bytes).put(&mut LittleEndian(&mut self.bytes));
     }
 
-    /// Adds a record.
-    pub(super) fn push(&mut self, record: &Record) {
+    pub(super) fn push(&mut self, record: &WalRecord) {
         record.encode(&mut self.bytes);
     }
 
     /// Pads the batch to `align` bytes and completes `header` with its lengths and checksums.
-    pub(super) fn seal(&mut self, mut header: Header, secret: Secret, align: usize) {
+    pub(super) fn seal(&mut self, mut header: WalBatchHeader, secret: ChecksumSeed, align: usize) {
         let payload = &self.bytes[HEADER_BYTES..];
         header.len = u32::try_from(payload.len()).expect("a batch is bounded");
         header.payload_crc = secret.crc(payload);
@@ -150,8 +139,7 @@ impl BatchBuffer {
         self.bytes[..HEADER_BYTES].copy_from_slice(&header.encode(secret));
     }
 
-    /// Returns the bytes of the batch that was sealed last.
-    pub(super) fn bytes(&self) -> &[u8] {
+    pub(super) fn sealed_bytes(&self) -> &[u8] {
         &self.bytes
     }
 }

@@ -7,65 +7,63 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use steadfast_codec::types::GroupId;
 
 use super::LogEntry;
-use super::index::GroupSummary;
-use super::record::{Record, entry_bytes};
-use super::space::{Gauges, Held};
+use super::index::GroupLogSummary;
+use super::record::{WalRecord, entry_bytes};
+use super::space::{EntryMemoryGuard, WalGauges};
 
 /// Newest parts that are checked before a full search.
 const NEWEST_PARTS: usize = 4;
 
-/// The in-memory views of a node's groups.
-pub(super) type GroupCaches = Mutex<BTreeMap<GroupId, Arc<Mutex<GroupCache>>>>;
+pub(super) type GroupCaches = Mutex<BTreeMap<GroupId, Arc<Mutex<GroupLogCache>>>>;
 
-pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("nothing panics in the middle of a change")
 }
 
 /// A group's visible state, including all queued changes, and its last entries.
 #[derive(Debug, Default)]
-pub(super) struct GroupCache {
-    pub(super) outline: GroupSummary,
+pub(super) struct GroupLogCache {
+    pub(super) summary: GroupLogSummary,
     /// The cached tail of the log, oldest first: all entries not yet written, and some before them.
-    parts: VecDeque<Part>,
+    parts: VecDeque<CachedAppend>,
     /// How many changes were queued.
     changes: u64,
     /// How many of them truncated the log.
-    cuts: u64,
+    truncations: u64,
 }
 
 /// Entries that were appended together.
 #[derive(Debug)]
-struct Part {
+struct CachedAppend {
     /// The number of the change that appended them.
     change: u64,
     /// Never empty.
     entries: Arc<[LogEntry]>,
-    _held: Held,
+    _memory: EntryMemoryGuard,
 }
 
-impl Part {
-    fn first(&self) -> u64 {
+impl CachedAppend {
+    fn first_index(&self) -> u64 {
         self.entries[0].position.index
     }
 
-    fn next(&self) -> u64 {
-        self.first() + self.entries.len() as u64
+    fn next_index(&self) -> u64 {
+        self.first_index() + self.entries.len() as u64
     }
 }
 
-/// Where requested entries are.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Found {
-    /// In memory: as many as were asked for, or none if there are none.
-    Here(Vec<LogEntry>),
+pub(super) enum LogCacheLookup {
+    /// In memory: the requested entries, possibly none.
+    InMemory(Vec<LogEntry>),
     /// The first ones are only on disk. Carries the truncation count at the time of the lookup.
     OnDisk(Range<u64>, u64),
 }
 
-impl GroupCache {
+impl GroupLogCache {
     /// Returns the cache of a group whose entries are on disk.
-    pub(super) fn new(outline: GroupSummary) -> Self {
-        Self { outline, ..Self::default() }
+    pub(super) fn new(summary: GroupLogSummary) -> Self {
+        Self { summary, ..Self::default() }
     }
 
     /// Applies a record that is being queued for the writer, and returns the number of the change.
@@ -73,45 +71,44 @@ impl GroupCache {
     /// # Panics
     ///
     /// If it does not fit: the caller would leave a hole in the log.
-    pub(super) fn apply(&mut self, id: GroupId, record: &Record, gauges: &Arc<Gauges>) -> u64 {
-        let next = self.outline.state.next;
-        let fits = self.outline.apply(record);
-        let state = self.outline.state;
+    pub(super) fn apply(&mut self, id: GroupId, record: &WalRecord, gauges: &Arc<WalGauges>) -> u64 {
+        let next = self.summary.state.next;
+        let fits = self.summary.apply(record);
+        let state = self.summary.state;
         assert!(fits.is_ok(), "{id}: {record:?} does not follow {state:?}");
         self.changes += 1;
-        if let Record::Append(_, entries) = record {
-            let (entries, _held) = (Arc::clone(entries), gauges.hold(record.bytes()));
-            self.parts.push_back(Part { change: self.changes, entries, _held });
+        if let WalRecord::Append(_, entries) = record {
+            let (entries, _memory) = (Arc::clone(entries), gauges.track_memory(record.encoded_bytes_max()));
+            self.parts.push_back(CachedAppend { change: self.changes, entries, _memory });
             return self.changes;
         }
-        if let Record::Truncate(..) | Record::Reset(..) | Record::Drop(_) = record {
-            self.cuts += 1;
+        if let WalRecord::Truncate(..) | WalRecord::Reset(..) | WalRecord::Drop(_) = record {
+            self.truncations += 1;
         }
-        if let Record::Reset(..) | Record::Drop(_) = record {
+        if let WalRecord::Reset(..) | WalRecord::Drop(_) = record {
             self.parts.clear();
         }
         if state.next < next {
-            self.cut(state.next);
+            self.truncate_from(state.next);
         }
-        while self.parts.front().is_some_and(|part| part.next() <= state.unpurged()) {
+        while self.parts.front().is_some_and(|part| part.next_index() <= state.first_unpurged_index()) {
             self.parts.pop_front();
         }
         self.changes
     }
 
-    /// Forgets the entries from `next` on.
-    fn cut(&mut self, next: u64) {
-        while self.parts.back().is_some_and(|part| next <= part.first()) {
+    fn truncate_from(&mut self, next: u64) {
+        while self.parts.back().is_some_and(|part| next <= part.first_index()) {
             self.parts.pop_back();
         }
-        if let Some(part) = self.parts.back_mut().filter(|part| next < part.next()) {
+        if let Some(part) = self.parts.back_mut().filter(|part| next < part.next_index()) {
             let kept = part.entries.iter().take_while(|entry| entry.position.index < next);
             part.entries = kept.cloned().collect();
         }
     }
 
     /// Forgets entries that are on disk: those of the change with this number, and of all before it.
-    pub(super) fn forget(&mut self, change: u64) {
+    pub(super) fn evict_through(&mut self, change: u64) {
         while self.parts.front().is_some_and(|part| part.change <= change) {
             self.parts.pop_front();
         }
@@ -119,16 +116,16 @@ impl GroupCache {
 
     /// Looks up unpurged entries from the front of `range`: as many as fit in `bytes_max` payload bytes, and at least
     /// one.
-    pub(super) fn find(&self, range: &Range<u64>, bytes_max: u64) -> Found {
-        let state = self.outline.state;
-        let first = state.start.max(state.unpurged());
+    pub(super) fn lookup(&self, range: &Range<u64>, bytes_max: u64) -> LogCacheLookup {
+        let state = self.summary.state;
+        let first = state.start.max(state.first_unpurged_index());
         let range = range.start.max(first)..range.end.min(state.next);
-        let in_memory = self.parts.front().map_or(state.next, Part::first);
+        let in_memory = self.parts.front().map_or(state.next, CachedAppend::first_index);
         if range.start < in_memory.min(range.end) {
-            return Found::OnDisk(range.start..in_memory.min(range.end), self.cuts);
+            return LogCacheLookup::OnDisk(range.start..in_memory.min(range.end), self.truncations);
         }
         // Most lookups are for the newest entries, and a search would miss the CPU cache at each step.
-        let is_before = |part: &Part| part.next() <= range.start;
+        let is_before = |part: &CachedAppend| part.next_index() <= range.start;
         let before = match self.parts.iter().rev().take(NEWEST_PARTS).position(is_before) {
             Some(behind) => self.parts.len() - behind,
             None => self.parts.partition_point(is_before),
@@ -141,22 +138,22 @@ impl GroupCache {
             bytes += entry.payload.bytes().len() as u64;
             entry.position.index < range.end && (is_first || bytes <= bytes_max)
         });
-        Found::Here(fits.cloned().collect())
+        LogCacheLookup::InMemory(fits.cloned().collect())
     }
 
     /// Returns whether `entries`, read from disk at this truncation count, are still in the log.
-    pub(super) fn has(&self, entries: &[LogEntry], cuts: u64) -> Option<bool> {
+    pub(super) fn still_contains(&self, entries: &[LogEntry], cuts: u64) -> Option<bool> {
         // After a truncation they may have been replaced.
-        (self.cuts == cuts).then(|| {
+        (self.truncations == cuts).then(|| {
             let mut positions = entries.iter().map(|entry| entry.position);
-            let start = self.outline.state.start;
-            positions.all(|at| at.index < start || self.outline.position(at.index) == Some(at))
+            let start = self.summary.state.start;
+            positions.all(|at| at.index < start || self.summary.position_at(at.index) == Some(at))
         })
     }
 }
 
 /// Splits entries into parts of at most `bytes_max` bytes, larger ones alone.
-pub(super) fn split(entries: Vec<LogEntry>, bytes_max: usize) -> Vec<Vec<LogEntry>> {
+pub(super) fn split_by_bytes(entries: Vec<LogEntry>, bytes_max: usize) -> Vec<Vec<LogEntry>> {
     let mut parts: Vec<Vec<LogEntry>> = Vec::new();
     let mut bytes = usize::MAX;
     for entry in entries {

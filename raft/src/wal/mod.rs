@@ -8,7 +8,7 @@
 //!      +- older ones are read back from the segments       c  closing batch   m  marker
 //! ```
 //!
-//! A [`GroupLog`] updates its in-memory view at once and queues a record of the change. The [`Writer`] drains the queue
+//! A [`GroupLog`] updates its in-memory view at once and queues a record of the change. The [`WalWriter`] drains the queue
 //! into one batch, writes it, syncs it if there are waiters, and then calls them back. The queue fills during the sync,
 //! so the disk's speed sets the batch size (group commit).
 //!
@@ -37,14 +37,14 @@
 //!    batch, so that what was synced last is covered by 5 as well.
 //! 7. Nothing recovered at startup is visible before it is durable again: batches that may not have been synced are
 //!    rewritten and synced, followed by a marker under the new boot.
-//! 8. Bytes in memory, in the queue and on disk are bounded ([`Wal::admit`]); one segment is
+//! 8. Bytes in memory, in the queue and on disk are bounded ([`Wal::reserve_for_proposal`]); one segment is
 //!    reserved for what cannot be refused: votes, purges, heads.
 //! 9. After a failed sync nothing more is written and no callback runs: the process exits. The same holds for a failed
 //!    write, unless it lacked space: that write is retried, with the same bytes at the same offset, until there is
 //!    space.
 //!
 //! Limits: until a later header is on disk, damage to the last synced write cannot be told from a write torn by a power
-//! cut. A marker narrows that window, and the peers' memory of [`Wal::synced`] catches most of the rest (D8). And the
+//! cut. A marker narrows that window, and the peers' memory of [`Wal::last_synced`] catches most of the rest (decision 18). And the
 //! rewrite at startup (7) is assumed not to turn to garbage if a power cut interrupts it, since the bytes are the same.
 
 mod archive;
@@ -69,17 +69,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use steadfast_codec::types::{Boot, DirectoryId, LogPosition, Vote};
+use steadfast_codec::types::{BootNumber, DirectoryId, LogPosition, Vote};
 
 use crate::sys::disk::Disk;
-pub use group::{GroupLog, Wal};
-pub use opening::{StoredLog, open};
-pub use space::{Counts, Full, Pressure, Room};
-pub use writer::Writer;
+pub(crate) use group::{GroupLog, Wal};
+pub(crate) use opening::{ReadOnlyWal, open_wal};
+pub(crate) use space::{SnapshotDemand, WalFullError};
+pub use space::{WalReservation, WalStats};
+pub(crate) use writer::WalWriter;
 
-/// The bounds of a log.
 #[derive(Clone, Copy, Debug)]
-pub struct WalConfig {
+pub(crate) struct WalConfig {
     /// Bytes of a segment: a multiple of 4096. Must hold the largest entry four times over.
     pub segment_bytes: u64,
     /// Segments past which the groups that pin the oldest are made to snapshot, however large the data is.
@@ -92,26 +92,21 @@ pub struct WalConfig {
 /// One entry of a group's log. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Where it is.
     pub position: LogPosition,
-    /// Its content.
-    pub payload: Payload,
+    pub payload: WalEntryPayload,
 }
 
 /// The content of an entry. Opaque to the log.
 #[derive(Clone, PartialEq, Eq)]
-pub enum Payload {
+pub enum WalEntryPayload {
     /// Nothing: a leader's first entry.
     Blank,
-    /// A command.
     Normal(Bytes),
-    /// A membership.
     Membership(Bytes),
 }
 
-impl Payload {
-    /// Returns its bytes.
-    pub fn bytes(&self) -> &[u8] {
+impl WalEntryPayload {
+    pub(crate) fn bytes(&self) -> &[u8] {
         match self {
             Self::Blank => &[],
             Self::Normal(bytes) | Self::Membership(bytes) => bytes,
@@ -120,7 +115,7 @@ impl Payload {
 }
 
 /// Shows kind and length.
-impl fmt::Debug for Payload {
+impl fmt::Debug for WalEntryPayload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Blank => write!(f, "Blank"),
@@ -132,71 +127,60 @@ impl fmt::Debug for Payload {
 
 /// What the log holds of a group, besides its entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct GroupState {
-    /// The last purged entry.
+pub(crate) struct GroupLogStatus {
     pub purged: Option<LogPosition>,
     /// The last entry, or `purged` if there are none after it.
     pub last: Option<LogPosition>,
-    /// The vote.
     pub vote: Option<Vote>,
-    /// What Raft last said was committed.
+    /// The last commit position from Raft.
     pub committed: Option<LogPosition>,
     /// The position of the older snapshot: entries above it stay on disk.
     pub floor: Option<LogPosition>,
 }
 
 /// Called once, after the fdatasync that covers its change. Dropped uncalled if the log fails.
-pub type Done = Box<dyn FnOnce() + Send>;
+pub type SyncCallback = Box<dyn FnOnce() + Send>;
 
 /// Where a log lives, and who opens it.
 #[derive(Clone, Debug)]
-pub struct Place {
-    /// The disk.
+pub(crate) struct WalLocation {
     pub disk: Arc<dyn Disk>,
     /// The directory, which holds nothing but the log. The first start makes it.
     pub directory: PathBuf,
     /// The data directory that the log belongs to.
     pub id: DirectoryId,
     /// This boot of the node, already recorded in the identity.
-    pub boot: Boot,
+    pub boot: BootNumber,
 }
 
 /// Whether this directory has been used before, according to its identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Start {
+pub enum WalOpenMode {
     /// There is no identity yet, so there must be no log yet either.
-    First,
+    Create,
     /// There is an identity, so there must be a log.
-    Again,
+    Reopen,
 }
 
 /// The writer has stopped: the node is going down. Changes not yet called back may or may not become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the log has stopped; the node is shutting down, restart it")]
-pub struct LogClosed;
+pub(crate) struct WalClosedError;
 
-impl From<LogClosed> for std::io::Error {
-    fn from(closed: LogClosed) -> Self {
+impl From<WalClosedError> for std::io::Error {
+    fn from(closed: WalClosedError) -> Self {
         Self::other(closed)
     }
 }
 
 /// Why a log does not open. The failed attempt has changed nothing that a retry would need.
 #[derive(Debug, thiserror::Error)]
-pub enum WalError {
-    /// The disk failed.
+pub(crate) enum WalError {
     #[error(
         "cannot {action} {path}: {source}; the log is unchanged; check the disk and its \
          permissions, then start again"
     )]
-    Io {
-        /// What was tried.
-        action: &'static str,
-        /// On which file or directory.
-        path: PathBuf,
-        /// The system error.
-        source: std::io::Error,
-    },
+    Io { action: &'static str, path: PathBuf, source: std::io::Error },
     /// Bytes that were durable are gone or changed.
     #[error(
         "the log in {directory} is damaged: {what}; acknowledged writes may be missing, so this \
@@ -204,45 +188,25 @@ pub enum WalError {
          restored in full do so, else remove this node from the cluster, wipe the directory and \
          add it as a new node"
     )]
-    Damaged {
-        /// The directory of the log.
-        directory: PathBuf,
-        /// What was found.
-        what: String,
-    },
+    Damaged { directory: PathBuf, what: String },
     /// The log belongs to another directory.
     #[error(
         "{path} belongs to the log of directory {found}, not {expected}; nothing was changed; \
          restore this directory's own files, or start with the other directory"
     )]
-    Foreign {
-        /// The file.
-        path: PathBuf,
-        /// Whose it is.
-        found: DirectoryId,
-        /// Whose it should be.
-        expected: DirectoryId,
-    },
+    Foreign { path: PathBuf, found: DirectoryId, expected: DirectoryId },
     /// The log was written by a version that this program does not know.
     #[error(
         "{path} is in a format that this version does not read (format {found}); nothing was \
          changed; start the version that wrote it, or a newer one"
     )]
-    Version {
-        /// The file.
-        path: PathBuf,
-        /// The number of the format.
-        found: u8,
-    },
+    Version { path: PathBuf, found: u8 },
     /// There is a log, but the directory has no identity.
     #[error(
         "{path} holds a log that was in use, but the directory has no identity; nothing was \
          changed; restore the identity beside it, or start with an empty directory as a new node"
     )]
-    Orphaned {
-        /// A file of the log.
-        path: PathBuf,
-    },
+    Orphaned { path: PathBuf },
     /// The identity is older than the log.
     #[error(
         "the log was last written by start {last} of this node, but its identity says that this \
@@ -250,9 +214,8 @@ pub enum WalError {
          remove this node from the cluster, wipe the directory and add it as a new node"
     )]
     Restored {
-        /// The number of this boot.
-        boot: Boot,
+        boot: BootNumber,
         /// The number of the boot that wrote last.
-        last: Boot,
+        last: BootNumber,
     },
 }

@@ -22,21 +22,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use steadfast_codec::types::{GroupId, LogPosition, Vote};
-use steadfast_codec::{Decode, DecodeError, Encode, LittleEndian, Sink, Source, layout};
+use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, LittleEndian, layout};
 
-use super::secret::Secret;
-use super::{LogEntry, Payload};
+use super::secret::ChecksumSeed;
+use super::{LogEntry, WalEntryPayload};
 
 /// What the log holds of a group besides its entries.
 ///
 /// Entries `start..next` are on disk. Raft asks only for those above `purged`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct State {
+pub(super) struct GroupLogMetadata {
     /// The vote, kept even when the group is dropped.
     pub(super) vote: Option<Vote>,
-    /// What Raft last said was committed. A hint: it may be behind.
+    /// The last commit position from Raft. A hint: it may lag.
     pub(super) committed: Option<LogPosition>,
-    /// The last entry that Raft has purged.
     pub(super) purged: Option<LogPosition>,
     /// The position of the older snapshot. Entries above it stay on disk.
     pub(super) floor: Option<LogPosition>,
@@ -48,9 +47,9 @@ pub(super) struct State {
 
 /// One change to what the log holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Record {
+pub(super) enum WalRecord {
     /// In heads: all that is known of the group here.
-    State(GroupId, State),
+    State(GroupId, GroupLogMetadata),
     /// Entries at the end of the group's log. Never empty.
     Append(GroupId, Arc<[LogEntry]>),
     /// Entries with a higher index (all, if `None`) are no longer part of the log.
@@ -59,7 +58,6 @@ pub(super) enum Record {
     Purge(GroupId, Option<LogPosition>),
     /// Snapshots need no entries up to here.
     Floor(GroupId, LogPosition),
-    /// The group's vote.
     Vote(GroupId, Vote),
     /// What is committed, as far as is known.
     Committed(GroupId, Option<LogPosition>),
@@ -69,8 +67,8 @@ pub(super) enum Record {
     Reset(GroupId, LogPosition),
     /// The group is dropped, except for its vote.
     Drop(GroupId),
-    /// The next segment has this secret. The last record of a segment.
-    Close(Secret),
+    /// The next segment's seed. The last record of a segment.
+    Close(ChecksumSeed),
 }
 
 const APPEND: u8 = 2;
@@ -81,13 +79,11 @@ const ENTRIES_BYTES: usize = 1 + 8 + 8 + 4;
 /// Bytes of an entry beside its payload.
 const ENTRY_BYTES: usize = 16 + 1 + 4;
 
-/// Returns the bytes that `entry` takes in a record.
 pub(super) fn entry_bytes(entry: &LogEntry) -> usize {
     ENTRY_BYTES + entry.payload.bytes().len()
 }
 
-impl Record {
-    /// Returns the group that the record is about.
+impl WalRecord {
     pub(super) fn group(&self) -> Option<GroupId> {
         match self {
             Self::State(group, _)
@@ -105,7 +101,7 @@ impl Record {
     }
 
     /// Returns the bytes that the record takes at most; for entries, exactly.
-    pub(super) fn bytes(&self) -> usize {
+    pub(super) fn encoded_bytes_max(&self) -> usize {
         match self {
             Self::Append(_, entries) | Self::Replace(_, _, entries) => {
                 ENTRIES_BYTES + entries.iter().map(entry_bytes).sum::<usize>()
@@ -122,14 +118,13 @@ impl Record {
         }
     }
 
-    /// Appends its bytes to `out`.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         let out = &mut LittleEndian(out);
         match self {
             Self::State(group, state) => (1_u8, group, state).put(out),
             Self::Append(group, entries) => {
                 (APPEND, group, entries.first().map_or(0, |entry| entry.position.index)).put(out);
-                out.list32(entries.iter());
+                out.put_list32(entries.iter());
             }
             Self::Truncate(group, after) => (3_u8, group, after).put(out),
             Self::Purge(group, purged) => (4_u8, group, purged).put(out),
@@ -138,7 +133,7 @@ impl Record {
             Self::Committed(group, committed) => (7_u8, group, committed).put(out),
             Self::Replace(group, from, entries) => {
                 (REPLACE, group, from).put(out);
-                out.list32(entries.iter());
+                out.put_list32(entries.iter());
             }
             Self::Reset(group, purged) => (9_u8, group, purged).put(out),
             Self::Drop(group) => (10_u8, group).put(out),
@@ -147,8 +142,8 @@ impl Record {
     }
 }
 
-impl Decode for Record {
-    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+impl Decode for WalRecord {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         Ok(match input.read()? {
             1 => Self::State(input.read()?, input.read()?),
             APPEND => Self::Append(input.read()?, get_entries(input)?.1),
@@ -169,30 +164,30 @@ impl Decode for Record {
     }
 }
 
-layout!(struct State { vote, committed, purged, floor, start, next });
+layout!(struct GroupLogMetadata { vote, committed, purged, floor, start, next });
 
 /// Without its index, which follows from its place in the record.
 impl Encode for LogEntry {
-    fn put(&self, out: &mut impl Sink) {
+    fn put(&self, out: &mut impl ByteSink) {
         let kind: u8 = match self.payload {
-            Payload::Blank => 0,
-            Payload::Normal(_) => 1,
-            Payload::Membership(_) => 2,
+            WalEntryPayload::Blank => 0,
+            WalEntryPayload::Normal(_) => 1,
+            WalEntryPayload::Membership(_) => 2,
         };
         (self.position.term, kind).put(out);
-        out.bytes32(self.payload.bytes());
+        out.put_bytes32(self.payload.bytes());
     }
 }
 
 /// Reads the first index and the entries of an append or replace record.
-fn get_entries(input: &mut impl Source) -> Result<(u64, Arc<[LogEntry]>), DecodeError> {
+fn get_entries(input: &mut impl ByteSource) -> Result<(u64, Arc<[LogEntry]>), DecodeError> {
     let (from, count): (u64, u32) = input.read()?;
     let entries = (0..u64::from(count)).map(|i| {
         let (term, kind, bytes): (_, u8, Bytes) = input.read()?;
         let payload = match kind {
-            0 if bytes.is_empty() => Payload::Blank,
-            1 => Payload::Normal(bytes),
-            2 => Payload::Membership(bytes),
+            0 if bytes.is_empty() => WalEntryPayload::Blank,
+            1 => WalEntryPayload::Normal(bytes),
+            2 => WalEntryPayload::Membership(bytes),
             tag => return Err(DecodeError::UnknownTag { what: "payload", tag }),
         };
         Ok(LogEntry { position: LogPosition { term, index: from + i }, payload })
@@ -201,7 +196,7 @@ fn get_entries(input: &mut impl Source) -> Result<(u64, Arc<[LogEntry]>), Decode
 }
 
 /// Skips an append or replace record.
-fn skip_entries(input: &mut impl Source) -> Result<(), DecodeError> {
+fn skip_entries(input: &mut impl ByteSource) -> Result<(), DecodeError> {
     input.skip(ENTRIES_BYTES - size_of::<u32>())?;
     for _ in 0..input.read::<u32>()? {
         input.skip(ENTRY_BYTES - size_of::<u32>())?;
@@ -211,32 +206,26 @@ fn skip_entries(input: &mut impl Source) -> Result<(), DecodeError> {
     Ok(())
 }
 
-/// Reads all records of a payload (of a head's payload: what follows the secret). `None` if the
-/// bytes are not what this version writes, although their checksum holds.
-pub(super) fn records(payload: &Bytes) -> Option<Vec<Record>> {
+/// Decodes all records of a payload (in a head: those after the seed). `None` if they are malformed despite a valid
+/// checksum.
+pub(super) fn decode_records(payload: &Bytes) -> Option<Vec<WalRecord>> {
     let mut input = LittleEndian(payload.clone());
     let mut records = Vec::new();
-    while !input.rest().is_empty() {
+    while !input.remaining_bytes().is_empty() {
         records.push(input.read().ok()?);
     }
     Some(records)
 }
 
 /// Collects the entries of `group` in a payload into `found`; each truncates what was there from its index on. `None`
-/// as in [`records`].
-pub(super) fn find_entries(
-    payload: &Bytes,
-    group: GroupId,
-    found: &mut Vec<LogEntry>,
-) -> Option<()> {
+/// as in [`decode_records`].
+pub(super) fn find_entries(payload: &Bytes, group: GroupId, found: &mut Vec<LogEntry>) -> Option<()> {
     let mut input = LittleEndian(payload.clone());
-    while let Some((tag, rest)) = input.rest().split_first() {
+    while let Some((tag, rest)) = input.remaining_bytes().split_first() {
         // Most of a batch belongs to other groups.
         if [APPEND, REPLACE].contains(tag) && !rest.starts_with(&group.to_bits().to_le_bytes()) {
             skip_entries(&mut input).ok()?;
-        } else if let Record::Append(_, entries) | Record::Replace(_, _, entries) =
-            input.read().ok()?
-        {
+        } else if let WalRecord::Append(_, entries) | WalRecord::Replace(_, _, entries) = input.read().ok()? {
             let from = entries.first().map_or(0, |entry| entry.position.index);
             found.truncate(found.partition_point(|entry| entry.position.index < from));
             found.extend_from_slice(&entries);
@@ -247,5 +236,4 @@ pub(super) fn find_entries(
 
 /// Most bytes of a record without entries: a tag, a group, a byte and a position.
 const SMALL_BYTES_MAX: usize = 1 + 8 + 1 + 24;
-/// Most bytes of a state record.
 pub(super) const STATE_BYTES_MAX: usize = 1 + 8 + (1 + 17) + 3 * (1 + 24) + 8 + 8;

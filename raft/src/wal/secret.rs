@@ -3,16 +3,14 @@
 use crc32fast::Hasher;
 use steadfast_codec::layout;
 
-/// Bytes of a secret.
 pub(super) const SECRET_BYTES: usize = 16;
 
 /// The random number that seeds all checksums of a segment, so that neither a crafted value nor bytes left by an
 /// earlier use of the file can be mistaken for one of its batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Secret(pub(super) [u8; SECRET_BYTES]);
+pub(super) struct ChecksumSeed(pub(super) [u8; SECRET_BYTES]);
 
-impl Secret {
-    /// Draws a secret.
+impl ChecksumSeed {
     pub(super) fn random() -> std::io::Result<Self> {
         let mut bytes = [0; SECRET_BYTES];
         getrandom::fill(&mut bytes).map_err(|error| std::io::Error::other(error.to_string()))?;
@@ -27,4 +25,4 @@ impl Secret {
     }
 }
 
-layout!(struct Secret { 0 });
+layout!(struct ChecksumSeed { 0 });

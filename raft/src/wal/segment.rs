@@ -11,11 +11,10 @@ use std::sync::{Arc, LazyLock};
 use steadfast_codec::limits;
 use tokio::time::Instant;
 
-use super::secret::Secret;
-use super::{Place, WalError};
-use crate::sys::disk::{Disk, DiskFile, Space, is_full, is_passing};
+use super::secret::ChecksumSeed;
+use super::{WalError, WalLocation};
+use crate::sys::disk::{Disk, DiskFile, DiskSpace, is_disk_full, is_transient};
 
-/// A file that holds, or may hold, a segment.
 #[derive(Debug)]
 pub(super) struct SegmentFile {
     pub(super) path: PathBuf,
@@ -23,9 +22,8 @@ pub(super) struct SegmentFile {
     pub(super) bytes: u64,
 }
 
-/// A file that is being filled with zeros.
 #[derive(Debug)]
-struct Preallocation {
+struct PreallocatingFile {
     path: PathBuf,
     file: Box<dyn DiskFile>,
     filled: u64,
@@ -33,7 +31,7 @@ struct Preallocation {
 
 /// The log's spare files, and the creation of new ones.
 #[derive(Debug)]
-pub(super) struct Segments {
+pub(super) struct SegmentFilePool {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
     segment_bytes: u64,
@@ -41,21 +39,20 @@ pub(super) struct Segments {
     /// How many of them are kept.
     free_max: usize,
     /// Segments that are no longer needed, but may still have readers.
-    lent: Vec<Arc<LiveSegment>>,
-    filling: Option<Preallocation>,
+    retired: Vec<Arc<LiveSegment>>,
+    filling: Option<PreallocatingFile>,
     /// Cached free space, and when it was measured: that costs a system call, and a busy log asks a thousand times a
     /// second.
-    pub(super) space: Space,
-    looked: Option<Instant>,
+    pub(super) space: DiskSpace,
+    measured_at: Option<Instant>,
     /// When creating a file last failed despite free space: the disk may be out of inodes, or the user out of quota,
     /// and neither shows before an attempt.
-    refused: Option<Instant>,
+    create_failed_at: Option<Instant>,
     /// The next file gets a name with this number, or a later one.
     name_next: u64,
 }
 
-impl Segments {
-    /// Returns the files of a log that has none yet.
+impl SegmentFilePool {
     pub(super) fn new(disk: Arc<dyn Disk>, directory: &Path, segment_bytes: u64) -> Self {
         Self {
             disk,
@@ -63,128 +60,123 @@ impl Segments {
             segment_bytes,
             free: Vec::new(),
             free_max: limits::SEGMENTS_FREE_MAX,
-            lent: Vec::new(),
+            retired: Vec::new(),
             filling: None,
-            space: Space::default(),
-            looked: None,
-            refused: None,
+            space: DiskSpace::default(),
+            measured_at: None,
+            create_failed_at: None,
             name_next: 1,
         }
     }
 
     /// Returns how many segments could be begun without making a file.
-    pub(super) fn ready(&self) -> u64 {
+    pub(super) fn ready_count(&self) -> u64 {
         self.free.len() as u64
     }
 
     /// Returns the bytes of all these files.
     pub(super) fn disk_bytes(&self) -> u64 {
-        let lent = self.lent.iter().map(|live| live.file.bytes);
+        let lent = self.retired.iter().map(|live| live.file.bytes);
         let free = self.free.iter().map(|file| file.bytes);
         lent.chain(free).sum::<u64>() + self.filling.as_ref().map_or(0, |file| file.filled)
     }
 
     /// Returns how many more files fit on the disk, by a recent measurement.
-    pub(super) fn creatable(&mut self) -> io::Result<u64> {
-        if self.looked.is_none_or(|at| limits::DISK_SPACE_AGE_MAX <= at.elapsed()) {
-            self.space = self.disk.space(&self.directory)?;
-            self.looked = Some(Instant::now());
+    pub(super) fn creatable_count(&mut self) -> io::Result<u64> {
+        if self.measured_at.is_none_or(|at| limits::DISK_SPACE_AGE_MAX <= at.elapsed()) {
+            self.space = self.disk.disk_space(&self.directory)?;
+            self.measured_at = Some(Instant::now());
         }
-        if self.refused.is_some_and(|at| at.elapsed() < limits::SEGMENT_RETRY_INTERVAL) {
+        if self.create_failed_at.is_some_and(|at| at.elapsed() < limits::SEGMENT_RETRY_INTERVAL) {
             return Ok(0);
         }
         let filled = self.filling.as_ref().map_or(0, |filling| filling.filled);
         Ok(self.space.free_bytes.saturating_add(filled) / self.segment_bytes)
     }
 
-    /// Invalidates the cached free space.
-    pub(super) fn look_again(&mut self) {
-        self.looked = None;
+    pub(super) fn invalidate_free_space(&mut self) {
+        self.measured_at = None;
     }
 
     /// Takes a durable file for a segment: a ready one, or else a new one. If there is neither a file nor space, the
     /// call may be retried.
-    pub(super) fn take(&mut self) -> io::Result<SegmentFile> {
+    pub(super) fn take_file(&mut self) -> io::Result<SegmentFile> {
         loop {
-            self.reclaim()?;
+            self.reclaim_unread()?;
             match self.free.pop() {
                 Some(file) => return Ok(file),
-                None => self.fill()?,
+                None => self.zero_fill_step()?,
             }
         }
     }
 
-    /// Takes back the files of unneeded segments, given how many the log still has. Only the `first` of a synced batch
-    /// decides that (invariant 4).
-    pub(super) fn take_back(
-        &mut self,
-        unneeded: Vec<Arc<LiveSegment>>,
-        live: usize,
-    ) -> io::Result<()> {
-        self.free_max = limits::SEGMENTS_FREE_MAX.max(live / limits::SEGMENTS_FREE_PART);
-        self.lent.extend(unneeded);
-        self.reclaim()
+    /// Reclaims unneeded segments' files, given the live count. Only a synced batch's `oldest_needed` decides that
+    /// (invariant 4).
+    pub(super) fn retire_segments(&mut self, unneeded: Vec<Arc<LiveSegment>>, live: usize) -> io::Result<()> {
+        self.free_max = limits::SEGMENTS_FREE_MAX.max(live / limits::SEGMENTS_FREE_DIVISOR);
+        self.retired.extend(unneeded);
+        self.reclaim_unread()
     }
 
     /// Recycles the files that no longer have readers.
-    fn reclaim(&mut self) -> io::Result<()> {
-        for live in std::mem::take(&mut self.lent) {
+    fn reclaim_unread(&mut self) -> io::Result<()> {
+        for live in std::mem::take(&mut self.retired) {
             match Arc::try_unwrap(live) {
-                Ok(live) => self.put_back(live.file)?,
-                Err(live) => self.lent.push(live),
+                Ok(live) => self.recycle_or_delete(live.file)?,
+                Err(live) => self.retired.push(live),
             }
         }
         Ok(())
     }
 
     /// Keeps a durable file for reuse, or deletes it. If a power cut brings it back, it is just another spare file.
-    pub(super) fn put_back(&mut self, file: SegmentFile) -> io::Result<()> {
+    pub(super) fn recycle_or_delete(&mut self, file: SegmentFile) -> io::Result<()> {
         if file.bytes == self.segment_bytes && self.free.len() < self.free_max {
             self.free.push(file);
             return Ok(());
         }
-        self.remove(&file.path)
+        self.delete_file(&file.path)
     }
 
     /// Deletes an unneeded file. If that fails for now, the next start finds it.
-    fn remove(&self, path: &Path) -> io::Result<()> {
+    fn delete_file(&self, path: &Path) -> io::Result<()> {
         match self.disk.remove_file(path) {
-            Err(error) if !is_passing(&error) => Err(error),
+            Err(error) if !is_transient(&error) => Err(error),
             Ok(()) | Err(_) => Ok(()),
         }
     }
 
     /// Does one write's worth of work on the reserve. Returns whether there is more to do. A full disk is no error
-    /// here: it shows in [`Segments::creatable`], and entries are refused.
-    pub(super) fn prepare(&mut self) -> io::Result<bool> {
-        self.reclaim()?;
-        if !self.free.is_empty() || self.filling.is_none() && self.creatable()? == 0 {
+    /// here: it shows in [`SegmentFilePool::creatable_count`], and entries are refused.
+    pub(super) fn preallocate_step(&mut self) -> io::Result<bool> {
+        self.reclaim_unread()?;
+        if !self.free.is_empty() || self.filling.is_none() && self.creatable_count()? == 0 {
             return Ok(false);
         }
-        match self.fill() {
+        match self.zero_fill_step() {
             Ok(()) => Ok(self.free.is_empty()),
-            Err(error) if is_passing(&error) => Ok(false),
+            Err(error) if is_transient(&error) => Ok(false),
             Err(error) => Err(error),
         }
     }
 
     /// Fills the next part of a new file with zeros. A file that is complete is ready.
-    fn fill(&mut self) -> io::Result<()> {
-        self.look_again();
-        let filled = self.fill_part();
-        if filled.as_ref().is_err_and(is_full) {
-            self.refused = Some(Instant::now());
-            self.give_up()?;
+    fn zero_fill_step(&mut self) -> io::Result<()> {
+        self.invalidate_free_space();
+        let filled = self.write_zeros();
+        if filled.as_ref().is_err_and(is_disk_full) {
+            self.create_failed_at = Some(Instant::now());
+            self.discard_partial_file()?;
         }
         filled
     }
 
-    fn fill_part(&mut self) -> io::Result<()> {
+    fn write_zeros(&mut self) -> io::Result<()> {
         let filling = match self.filling.take() {
             Some(filling) => filling,
-            None => self.create()?,
+            None => self.create_file()?,
         };
-        let Preallocation { file, filled, .. } = self.filling.insert(filling);
+        let PreallocatingFile { file, filled, .. } = self.filling.insert(filling);
         let part = (self.segment_bytes - *filled).min(limits::SEGMENT_FILL_BYTES as u64);
         static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; limits::SEGMENT_FILL_BYTES]);
         file.write_at(&ZEROS[..usize::try_from(part).expect("a part fits in memory")], *filled)?;
@@ -200,12 +192,12 @@ impl Segments {
         Ok(())
     }
 
-    fn create(&mut self) -> io::Result<Preallocation> {
+    fn create_file(&mut self) -> io::Result<PreallocatingFile> {
         loop {
             let path = self.directory.join(format!("{:08}.log", self.name_next));
             self.name_next += 1;
             match self.disk.create(&path) {
-                Ok(file) => return Ok(Preallocation { path, file, filled: 0 }),
+                Ok(file) => return Ok(PreallocatingFile { path, file, filled: 0 }),
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(error),
             }
@@ -213,25 +205,24 @@ impl Segments {
     }
 
     /// Deletes a file that could not be filled.
-    fn give_up(&mut self) -> io::Result<()> {
-        self.filling.take().map_or(Ok(()), |filling| self.remove(&filling.path))
+    fn discard_partial_file(&mut self) -> io::Result<()> {
+        self.filling.take().map_or(Ok(()), |filling| self.delete_file(&filling.path))
     }
 }
 
-/// A segment in use.
 #[derive(Debug)]
 pub(super) struct LiveSegment {
     pub(super) file: SegmentFile,
-    pub(super) secret: Secret,
+    pub(super) secret: ChecksumSeed,
 }
 
-pub(super) fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> WalError {
+pub(super) fn map_io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> WalError {
     let path = path.to_owned();
     move |source| WalError::Io { action, path, source }
 }
 
-pub(super) fn open_file(place: &Place, path: PathBuf) -> Result<SegmentFile, WalError> {
-    let file = place.disk.open(&path).map_err(failed("open", &path))?;
-    let bytes = file.len_bytes().map_err(failed("examine", &path))?;
+pub(super) fn open_segment_file(place: &WalLocation, path: PathBuf) -> Result<SegmentFile, WalError> {
+    let file = place.disk.open(&path).map_err(map_io_error("open", &path))?;
+    let bytes = file.len_bytes().map_err(map_io_error("examine", &path))?;
     Ok(SegmentFile { path, file, bytes })
 }

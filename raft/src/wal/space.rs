@@ -1,7 +1,7 @@
 //! Admission control: how much the log may still accept, in memory and on disk.
 //!
 //! Entries are refused before they are accepted, never after: what has been accepted is counted
-//! until it is written, first as [`Room`], then in the queue.
+//! until it is written, first as [`WalReservation`], then in the queue.
 //!
 //! # When to snapshot
 //!
@@ -25,25 +25,24 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use steadfast_codec::limits;
-use steadfast_codec::types::{GroupId, Sequence};
+use steadfast_codec::types::{GroupId, WalSequence};
 
 use super::WalConfig;
-use super::index::Index;
+use super::index::WalIndex;
 
 /// Why the log takes no more entries. None was appended: not applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Full {
-    /// It is at its bound: in segments until a snapshot is published, or in memory until it is written.
+pub(crate) enum WalFullError {
+    /// It is at its limit: in segments until a snapshot is published, or in memory until it is written.
     #[error("the log is full until the next snapshot completes; try again soon")]
     Log,
-    /// The disk has no room for the largest entry.
+    /// The disk has no space for the largest entry.
     #[error("the disk is full; free some space on the disk of the data directory")]
     Disk,
 }
 
-/// Who requests space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(super) enum AppendOrigin {
     /// A client; this node is the leader.
     Proposal,
     /// A leader; this node is a follower.
@@ -53,51 +52,46 @@ pub(super) enum Origin {
 /// Space reserved in the log for entries in flight. Drop it once they are appended or abandoned.
 #[derive(Debug)]
 #[must_use = "the room is taken only while this lives"]
-pub struct Room {
-    gauges: Arc<Gauges>,
+pub struct WalReservation {
+    gauges: Arc<WalGauges>,
     bytes: u64,
 }
 
-impl Drop for Room {
+impl Drop for WalReservation {
     fn drop(&mut self) {
-        self.gauges.promised_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.gauges.reserved_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
 /// Accounts for the memory of entries while it lives.
 #[derive(Debug)]
-pub(super) struct Held {
-    gauges: Arc<Gauges>,
+pub(super) struct EntryMemoryGuard {
+    gauges: Arc<WalGauges>,
     bytes: u64,
 }
 
-impl Drop for Held {
+impl Drop for EntryMemoryGuard {
     fn drop(&mut self) {
         self.gauges.memory_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
-/// The log's statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct WalStats {
     /// Batches written, markers and heads included.
     pub batches: u64,
     /// Bytes written, padding included.
     pub bytes: u64,
-    /// Syncs of a segment.
     pub syncs: u64,
     /// Records written for groups.
     pub records: u64,
-    /// Segments in use.
     pub segments: u64,
     /// Bytes of all files, ready and unused ones included.
     pub disk_bytes: u64,
     /// Bytes of entries in memory, those in the queue included.
     pub memory_bytes: u64,
-    /// Bytes in the queue.
     pub queued_bytes: u64,
-    /// Bytes that may still be written before the disk is full. At 0 it has no room for the largest
-    /// entry, and this node takes none from clients.
+    /// Bytes writable before the disk is full. At 0 the largest entry does not fit, and client writes are refused.
     pub disk_room_bytes: u64,
     /// Bytes that the disk has free, whoever may use them.
     pub disk_free_bytes: u64,
@@ -109,7 +103,7 @@ pub struct Counts {
 
 /// The numbers that the writer and the handles share.
 #[derive(Debug)]
-pub(super) struct Gauges {
+pub(super) struct WalGauges {
     memory_bytes_max: u64,
     batch_overhead: u64,
     /// The space that the largest entry takes.
@@ -126,17 +120,14 @@ pub(super) struct Gauges {
     pub(super) disk_free_bytes: AtomicU64,
     pub(super) disk_total_bytes: AtomicU64,
     pub(super) log_room_bytes: AtomicU64,
-    /// Whether little room is left.
-    pub(super) is_short: AtomicBool,
-    /// Seconds that syncs took.
+    pub(super) is_low_on_space: AtomicBool,
     pub(super) sync_seconds: Histogram,
-    promised_bytes: AtomicU64,
+    reserved_bytes: AtomicU64,
     synced: AtomicU64,
-    /// Whether a request to measure free space is pending.
-    pub(super) is_asked: AtomicBool,
+    pub(super) is_refresh_pending: AtomicBool,
 }
 
-impl Gauges {
+impl WalGauges {
     /// Returns gauges at zero. An entry that gets a batch of its own takes up to `batch_overhead`
     /// bytes beside its own: header, padding, marker.
     pub(super) fn new(config: &WalConfig, batch_overhead: u64) -> Self {
@@ -157,53 +148,49 @@ impl Gauges {
             disk_free_bytes: 0.into(),
             disk_total_bytes: 0.into(),
             log_room_bytes: 0.into(),
-            is_short: false.into(),
+            is_low_on_space: false.into(),
             // From 0.05 ms, doubling, to 1.6 s.
             sync_seconds: Histogram::new(exponential_buckets(0.000_05, 2.0, 16)),
-            promised_bytes: 0.into(),
+            reserved_bytes: 0.into(),
             synced: 0.into(),
-            is_asked: false.into(),
+            is_refresh_pending: false.into(),
         }
     }
 
-    /// Returns the last batch for which a sync has returned.
-    pub(super) fn synced(&self) -> Sequence {
-        Sequence(self.synced.load(Ordering::Acquire))
+    pub(super) fn last_synced(&self) -> WalSequence {
+        WalSequence(self.synced.load(Ordering::Acquire))
     }
 
-    /// Notes that a sync has returned.
-    pub(super) fn set_synced(&self, synced: Sequence) {
+    pub(super) fn set_last_synced(&self, synced: WalSequence) {
         self.synced.store(synced.0, Ordering::Release);
     }
 
     /// Counts entries that are kept in memory.
-    pub(super) fn hold(self: &Arc<Self>, bytes: usize) -> Held {
+    pub(super) fn track_memory(self: &Arc<Self>, bytes: usize) -> EntryMemoryGuard {
         let bytes = bytes as u64;
         self.memory_bytes.fetch_add(bytes, Ordering::Relaxed);
-        Held { gauges: Arc::clone(self), bytes }
+        EntryMemoryGuard { gauges: Arc::clone(self), bytes }
     }
 
     /// Returns whether memory caches too many entries that are already on disk.
-    pub(super) fn holds_much(&self) -> bool {
+    pub(super) fn is_cache_too_large(&self) -> bool {
         let held_bytes = self.memory_bytes.load(Ordering::Relaxed);
         let written_bytes = held_bytes.saturating_sub(self.queued_bytes.load(Ordering::Relaxed));
-        self.memory_bytes_max / limits::LOG_KEPT_PART < written_bytes
+        self.memory_bytes_max / limits::LOG_KEPT_DIVISOR < written_bytes
     }
 
-    /// Notes that a record was queued.
-    pub(super) fn enqueued(&self, bytes: usize) {
+    pub(super) fn record_enqueued(&self, bytes: usize) {
         self.queued_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Notes that a record was taken from the queue and is accounted for elsewhere.
-    pub(super) fn dequeued(&self, bytes: usize) {
+    pub(super) fn record_dequeued(&self, bytes: usize) {
         self.queued_bytes.fetch_sub(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Returns a copy of all numbers.
-    pub(super) fn counts(&self) -> Counts {
+    pub(super) fn stats(&self) -> WalStats {
         let load = |gauge: &AtomicU64| gauge.load(Ordering::Relaxed);
-        Counts {
+        WalStats {
             batches: load(&self.batches),
             bytes: load(&self.bytes),
             syncs: load(&self.syncs),
@@ -220,39 +207,37 @@ impl Gauges {
     }
 
     /// Refuses entries until space is measured again: a write has found none, on a full disk or for another reason.
-    pub(super) fn close(&self, disk_is_full: bool) {
+    pub(super) fn mark_full(&self, disk_is_full: bool) {
         let room = if disk_is_full { &self.disk_room_bytes } else { &self.log_room_bytes };
         room.store(0, Ordering::Relaxed);
     }
 
     /// Reserves space for `bytes` of entries, or says what is full.
-    pub(super) fn admit(self: &Arc<Self>, origin: Origin, bytes: u64) -> Result<Room, Full> {
+    pub(super) fn reserve(self: &Arc<Self>, origin: AppendOrigin, bytes: u64) -> Result<WalReservation, WalFullError> {
         let cost = bytes + self.batch_overhead;
-        let promised = self.promised_bytes.fetch_add(cost, Ordering::Relaxed) + cost;
-        let room = Room { gauges: Arc::clone(self), bytes: cost };
+        let promised = self.reserved_bytes.fetch_add(cost, Ordering::Relaxed) + cost;
+        let room = WalReservation { gauges: Arc::clone(self), bytes: cost };
         let ahead = promised + self.queued_bytes.load(Ordering::Relaxed);
         if self.log_room_bytes.load(Ordering::Relaxed) < ahead {
-            return Err(Full::Log);
+            return Err(WalFullError::Log);
         }
         // A node that accepted small entries and refused large ones would keep its leaderships, and clients would see
         // some writes fail although other nodes have space for all.
         let disk_bytes = match origin {
-            Origin::Proposal => ahead - cost + self.largest_bytes.max(cost),
-            Origin::Leader => ahead,
+            AppendOrigin::Proposal => ahead - cost + self.largest_bytes.max(cost),
+            AppendOrigin::Leader => ahead,
         };
         if self.disk_room_bytes.load(Ordering::Relaxed) < disk_bytes {
-            return Err(Full::Disk);
+            return Err(WalFullError::Disk);
         }
         // Written entries yield their memory to unwritten ones. Followers accept a little more than leaders propose: a
         // proposal must fit on a quorum, or it could not be committed.
         let memory_bytes_max = match origin {
-            Origin::Proposal => {
-                self.memory_bytes_max - self.memory_bytes_max / limits::LOG_FOLLOWER_PART
-            }
-            Origin::Leader => self.memory_bytes_max,
+            AppendOrigin::Proposal => self.memory_bytes_max - self.memory_bytes_max / limits::LOG_FOLLOWER_DIVISOR,
+            AppendOrigin::Leader => self.memory_bytes_max,
         };
         if memory_bytes_max < self.memory_bytes.load(Ordering::Relaxed) + promised {
-            return Err(Full::Log);
+            return Err(WalFullError::Log);
         }
         Ok(room)
     }
@@ -260,16 +245,15 @@ impl Gauges {
 
 /// The groups that should snapshot now, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Pressure {
+pub(crate) struct SnapshotDemand {
     /// Their log since the last snapshot is long enough.
     pub due: Vec<GroupId>,
     /// They keep the oldest segment from being freed, and the log has more than it should.
     pub pinning: Vec<GroupId>,
 }
 
-impl Pressure {
-    /// Returns whether `group` is asked to snapshot.
-    pub fn asks(&self, group: GroupId) -> bool {
+impl SnapshotDemand {
+    pub(crate) fn includes(&self, group: GroupId) -> bool {
         self.due.contains(&group) || self.pinning.contains(&group)
     }
 }
@@ -278,28 +262,21 @@ impl Pressure {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SegmentLimits {
     /// Above this many, the groups that pin the oldest are asked to snapshot.
-    pub(super) max: usize,
+    pub(super) soft_max: usize,
     /// At so many, entries are refused.
-    pub(super) bound: usize,
+    pub(super) hard_max: usize,
 }
 
 impl SegmentLimits {
     /// Returns the initial limits, before the size of the data is known.
     pub(super) fn new(config: &WalConfig) -> Self {
-        Self { max: config.segments_max, bound: 2 * config.segments_max }
+        Self { soft_max: config.segments_max, hard_max: 2 * config.segments_max }
     }
 
     /// Adapts to the data size and the free disk space, for a log with `used` segments.
-    pub(super) fn follow(
-        &mut self,
-        config: &WalConfig,
-        index: &Index,
-        used: usize,
-        free_bytes: u64,
-    ) {
-        let segments =
-            |bytes: u64| usize::try_from(bytes / config.segment_bytes).unwrap_or(usize::MAX);
-        self.max = match index.saved_bytes() {
+    pub(super) fn adapt(&mut self, config: &WalConfig, index: &WalIndex, used: usize, free_bytes: u64) {
+        let segments = |bytes: u64| usize::try_from(bytes / config.segment_bytes).unwrap_or(usize::MAX);
+        self.soft_max = match index.snapshots_bytes() {
             Some(data_bytes) => {
                 let wanted = segments(limits::LOG_BYTES_PER_DATA * data_bytes);
                 let spared = segments(free_bytes.saturating_sub(2 * data_bytes));
@@ -310,51 +287,50 @@ impl SegmentLimits {
         };
         // Deleted data, or a disk that others fill, is no reason to refuse what was just accepted: the log shrinks
         // first.
-        if used <= 2 * self.max {
-            self.bound = 2 * self.max;
+        if used <= 2 * self.soft_max {
+            self.hard_max = 2 * self.soft_max;
         }
     }
 
     /// Returns whether the log is closer to its bound than to where it asks for snapshots.
-    pub(super) fn is_short(&self, used: usize) -> bool {
-        3 * self.max < 2 * used
+    pub(super) fn is_low_on_space(&self, used: usize) -> bool {
+        3 * self.soft_max < 2 * used
     }
 }
 
 /// Returns the groups that should snapshot now, for a log with `used` segments.
-pub(super) fn pressure(
+pub(super) fn snapshot_demand(
     config: &WalConfig,
     allowed: SegmentLimits,
-    index: &Index,
+    index: &WalIndex,
     used: usize,
-) -> Pressure {
+) -> SnapshotDemand {
     let disk_bytes = config.segments_max as u64 * config.segment_bytes;
-    let least = config.memory_bytes_max.min(disk_bytes) / limits::LOG_SNAPSHOT_PART;
+    let least = config.memory_bytes_max.min(disk_bytes) / limits::LOG_SNAPSHOT_DIVISOR;
     let unsaved: Vec<_> =
-        index.groups.iter().map(|(group, holding)| (*group, holding.unsaved())).collect();
+        index.groups.iter().map(|(group, holding)| (*group, holding.snapshot_and_tail_bytes())).collect();
     let worth = unsaved.iter().filter(|(_, (snapshot_bytes, bytes))| snapshot_bytes <= bytes);
     let worth = worth.map(|(group, (_, bytes))| (*group, *bytes)).collect::<Vec<_>>();
     let all = unsaved.iter().map(|(group, (_, bytes))| (*group, *bytes)).collect::<Vec<_>>();
-    let mut due = longest(&worth, least);
-    due.extend(longest(&all, least.max(limits::LOG_REPLAY_BYTES_MAX)));
+    let mut due = largest_groups_over(&worth, least);
+    due.extend(largest_groups_over(&all, least.max(limits::LOG_REPLAY_BYTES_MAX)));
     due.sort_unstable();
     due.dedup();
-    let oldest = index.oldest().filter(|_| allowed.max < used);
-    let pins =
-        index.groups.iter().filter(|(_, holding)| oldest.is_some() && holding.oldest() == oldest);
-    Pressure { due, pinning: pins.map(|(group, _)| *group).collect() }
+    let oldest = index.oldest_segment().filter(|_| allowed.soft_max < used);
+    let pins = index.groups.iter().filter(|(_, holding)| oldest.is_some() && holding.oldest_segment() == oldest);
+    SnapshotDemand { due, pinning: pins.map(|(group, _)| *group).collect() }
 }
 
 /// If the groups together hold more than `bound` bytes, returns the one that holds most.
 ///
 /// Its snapshot frees most, and snapshots of all groups at once would multiply memory use and write delays. If that
 /// does not help, say because its snapshots fail, all groups that hold their share are returned.
-fn longest(groups: &[(GroupId, u64)], bound: u64) -> Vec<GroupId> {
+fn largest_groups_over(groups: &[(GroupId, u64)], bound: u64) -> Vec<GroupId> {
     let held = groups.iter().map(|(_, bytes)| bytes).sum::<u64>();
     let most = groups.iter().map(|(_, bytes)| *bytes).max();
     let share = bound / (groups.len() as u64).max(1);
-    let asked = groups.iter().filter(|(_, bytes)| {
-        bound <= held && Some(*bytes) == most || 2 * bound <= held && share.max(1) <= *bytes
-    });
+    let asked = groups
+        .iter()
+        .filter(|(_, bytes)| bound <= held && Some(*bytes) == most || 2 * bound <= held && share.max(1) <= *bytes);
     asked.map(|(group, _)| *group).collect()
 }

@@ -12,45 +12,45 @@ use steadfast_codec::types::GroupId;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::group_cache::{GroupCaches, locked};
+use super::group_cache::{GroupCaches, lock_ignoring_poison};
 use super::index::SnapshotCoverage;
-use super::record::Record;
-use super::space::Pressure;
-use super::tail::Tail;
-use super::{Done, archive};
+use super::record::WalRecord;
+use super::space::SnapshotDemand;
+use super::tail::WalTail;
+use super::{SyncCallback, archive};
 use crate::mutant::Mutant;
-use crate::sys::disk::{is_full, is_passing};
+use crate::sys::disk::{is_disk_full, is_transient};
 use crate::sys::runtime::watch;
 
 /// Owns the files of a log. Runs as a thread in production and as a task in simulation, until the
 /// log is closed or its last handle is dropped; then it writes and syncs what is queued, and a
 /// marker.
-pub struct Writer {
-    pub(super) tail: Tail,
-    queue: mpsc::Receiver<WriterRequest>,
+pub(crate) struct WalWriter {
+    pub(super) tail: WalTail,
+    queue: mpsc::Receiver<WalWriterRequest>,
     /// An item that did not go with the last batch.
-    held: Option<WriterRequest>,
-    records: Vec<Record>,
+    carried_over: Option<WalWriterRequest>,
+    records: Vec<WalRecord>,
     /// Bytes that are written and still count as queued, until free space is measured again.
     written_bytes: usize,
-    waiting: Vec<Done>,
+    callbacks: Vec<SyncCallback>,
     /// Whether the last write failed for lack of space.
     is_stuck: bool,
-    pressure: watch::Sender<Pressure>,
+    snapshot_demand: watch::FifoWatchSender<SnapshotDemand>,
     caches: Arc<GroupCaches>,
     /// The changes whose entries may still be cached, in log order. The last ones are being written.
     appended: VecDeque<(GroupId, u64)>,
-    pub(super) wakeup: Arc<Wakeup>,
+    pub(super) wakeup: Arc<WalWriterWakeup>,
 }
 
 /// Wakes the writer's thread when a record with a waiter is queued.
 #[derive(Debug, Default)]
-pub(super) struct Wakeup {
+pub(super) struct WalWriterWakeup {
     is_signalled: AtomicBool,
     thread: OnceLock<Thread>,
 }
 
-impl Wakeup {
+impl WalWriterWakeup {
     pub(super) fn signal(&self) {
         self.is_signalled.store(true, Ordering::SeqCst);
         if let Some(thread) = self.thread.get() {
@@ -58,7 +58,6 @@ impl Wakeup {
         }
     }
 
-    /// Waits for a wakeup, for `time` at most.
     fn wait(&self, time: Duration) {
         let began = Instant::now();
         while !self.is_signalled.load(Ordering::SeqCst)
@@ -69,28 +68,28 @@ impl Wakeup {
     }
 }
 
-impl fmt::Debug for Writer {
+impl fmt::Debug for WalWriter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Writer").field("sequence", &self.tail.sequence).finish_non_exhaustive()
     }
 }
 
-impl Writer {
+impl WalWriter {
     pub(super) fn new(
-        tail: Tail,
-        queue: mpsc::Receiver<WriterRequest>,
-        pressure: watch::Sender<Pressure>,
+        tail: WalTail,
+        queue: mpsc::Receiver<WalWriterRequest>,
+        snapshot_demand: watch::FifoWatchSender<SnapshotDemand>,
         caches: Arc<GroupCaches>,
     ) -> Self {
         Self {
             tail,
             queue,
-            held: None,
+            carried_over: None,
             records: Vec::new(),
             written_bytes: 0,
-            waiting: Vec::new(),
+            callbacks: Vec::new(),
             is_stuck: false,
-            pressure,
+            snapshot_demand,
             caches,
             appended: VecDeque::new(),
             wakeup: Arc::default(),
@@ -104,7 +103,7 @@ impl Writer {
     /// # Panics
     ///
     /// If the thread cannot be spawned.
-    pub fn run_thread(self) -> JoinHandle<()> {
+    pub(crate) fn spawn_thread(self) -> JoinHandle<()> {
         let run = || match self.run() {
             Ok(()) => tracing::info!("the log is closed"),
             Err(error) => {
@@ -123,11 +122,11 @@ impl Writer {
     fn run(mut self) -> io::Result<()> {
         self.wakeup.thread.get_or_init(std::thread::current);
         loop {
-            let item = match self.ready()? {
+            let item = match self.next_request()? {
                 Some(item) => item,
                 None => match self.queue.blocking_recv() {
                     Some(item) => item,
-                    None => return self.finish(),
+                    None => return self.shutdown(),
                 },
             };
             // The sender is often about to queue more, and a sync costs the same for one record as for many. If no
@@ -136,14 +135,14 @@ impl Writer {
             std::thread::yield_now();
 
             self.wakeup.is_signalled.store(false, Ordering::SeqCst);
-            let drains_queue = matches!(item, WriterRequest::Record(..));
-            self.take(item);
-            while !self.write()? {
-                wait_for_room();
+            let drains_queue = matches!(item, WalWriterRequest::Record(..));
+            self.handle_request(item);
+            while !self.write_gathered()? {
+                sleep_before_retry();
             }
-            if self.settle()? {
+            if self.sync_and_notify()? {
                 // The marker and commit hints would each cost a write, so both go with the next entries.
-                if drains_queue && self.held.is_none() {
+                if drains_queue && self.carried_over.is_none() {
                     self.wakeup.wait(limits::LOG_LINGER);
                 }
                 self.mark_if_idle()?;
@@ -157,70 +156,70 @@ impl Writer {
     /// # Errors
     ///
     /// If a write or sync fails: the simulated node dies of it. No callback runs after that.
-    pub async fn run_task(mut self, sync_latency: impl Fn() -> Duration) -> io::Result<()> {
+    pub(crate) async fn run_task(mut self, sync_latency: impl Fn() -> Duration) -> io::Result<()> {
         loop {
-            let item = match self.ready()? {
+            let item = match self.next_request()? {
                 Some(item) => item,
                 None => match self.queue.recv().await {
                     Some(item) => item,
-                    None => return self.finish(),
+                    None => return self.shutdown(),
                 },
             };
-            self.take(item);
-            while !self.write()? {
+            self.handle_request(item);
+            while !self.write_gathered()? {
                 tokio::time::sleep(limits::LOG_RETRY_INTERVAL).await;
             }
-            if !self.waiting.is_empty() {
+            if !self.callbacks.is_empty() {
                 tokio::time::sleep(sync_latency()).await;
             }
-            if self.settle()? {
+            if self.sync_and_notify()? {
                 self.mark_if_idle()?;
             }
         }
     }
 
     /// Returns the next item, if there is one. While there is none, prepares the reserve.
-    fn ready(&mut self) -> io::Result<Option<WriterRequest>> {
+    fn next_request(&mut self) -> io::Result<Option<WalWriterRequest>> {
         loop {
-            if let Some(item) = self.held.take() {
+            if let Some(item) = self.carried_over.take() {
                 return Ok(Some(item));
             }
             if let Ok(item) = self.queue.try_recv() {
                 return Ok(Some(item));
             }
-            if !self.tail.segments.prepare()? {
-                self.publish()?;
+            if !self.tail.segments.preallocate_step()? {
+                self.publish_space()?;
                 return Ok(None);
             }
         }
     }
 
     /// Handles `item`. A record is gathered for the next write, together with those queued behind it.
-    fn take(&mut self, item: WriterRequest) {
+    fn handle_request(&mut self, item: WalWriterRequest) {
         match item {
-            WriterRequest::Record(record, change, done) => {
-                self.written_bytes = self.gather(record, change, done);
+            WalWriterRequest::Record(record, change, done) => {
+                self.written_bytes = self.gather_batch(record, change, done);
             }
-            WriterRequest::SnapshotCoverage(group, saved) => {
-                archive::lock(&self.tail.archive).index.save(group, saved);
+            WalWriterRequest::SnapshotCoverage(group, saved) => {
+                archive::lock_archive(&self.tail.archive).index.record_snapshot(group, saved);
             }
-            WriterRequest::Measure => {
-                self.tail.gauges.is_asked.store(false, Ordering::Relaxed);
-                self.tail.segments.look_again();
+            WalWriterRequest::RefreshFreeSpace => {
+                self.tail.gauges.is_refresh_pending.store(false, Ordering::Relaxed);
+                self.tail.segments.invalidate_free_space();
             }
-            WriterRequest::Close => self.queue.close(),
+            WalWriterRequest::Close => self.queue.close(),
         }
     }
 
     /// Writes what was gathered. Returns `false` if there is no space now: entries are then refused, and the next call
     /// resumes here.
-    fn write(&mut self) -> io::Result<bool> {
+    fn write_gathered(&mut self) -> io::Result<bool> {
         let was_stuck = self.is_stuck;
-        let written = self.tail.write(&mut self.records);
-        self.is_stuck = written.as_ref().is_err_and(is_passing);
+        let written = self.tail.write_batch(&mut self.records);
+        self.is_stuck = written.as_ref().is_err_and(is_transient);
         match written {
             Err(error) if self.is_stuck => {
-                self.tail.gauges.close(is_full(&error));
+                self.tail.gauges.mark_full(is_disk_full(&error));
                 if !was_stuck {
                     tracing::error!(%error, "the log cannot be written now; waiting until it can");
                 }
@@ -237,21 +236,19 @@ impl Writer {
     }
 
     /// Takes records off the queue while they fit into one batch. Returns their bytes.
-    fn gather(&mut self, record: Record, change: u64, done: Option<Done>) -> usize {
+    fn gather_batch(&mut self, record: WalRecord, change: u64, done: Option<SyncCallback>) -> usize {
         let bytes_max = self.tail.batch_bytes_max();
-        let mut bytes = self.add(record, change, done);
+        let mut bytes = self.add_record(record, change, done);
         while let Ok(item) = self.queue.try_recv() {
             match item {
-                WriterRequest::Record(record, change, done)
-                    if bytes + record.bytes() <= bytes_max =>
-                {
-                    bytes += self.add(record, change, done);
+                WalWriterRequest::Record(record, change, done) if bytes + record.encoded_bytes_max() <= bytes_max => {
+                    bytes += self.add_record(record, change, done);
                 }
-                WriterRequest::Record(..)
-                | WriterRequest::SnapshotCoverage(..)
-                | WriterRequest::Measure
-                | WriterRequest::Close => {
-                    self.held = Some(item);
+                WalWriterRequest::Record(..)
+                | WalWriterRequest::SnapshotCoverage(..)
+                | WalWriterRequest::RefreshFreeSpace
+                | WalWriterRequest::Close => {
+                    self.carried_over = Some(item);
                     break;
                 }
             }
@@ -259,25 +256,25 @@ impl Writer {
         bytes
     }
 
-    fn add(&mut self, record: Record, change: u64, done: Option<Done>) -> usize {
-        let bytes = record.bytes();
-        if let Record::Append(group, _) = record {
+    fn add_record(&mut self, record: WalRecord, change: u64, done: Option<SyncCallback>) -> usize {
+        let bytes = record.encoded_bytes_max();
+        if let WalRecord::Append(group, _) = record {
             self.appended.push_back((group, change));
         }
         self.records.push(record);
-        self.waiting.extend(done);
+        self.callbacks.extend(done);
         bytes
     }
 
     /// Drops the oldest cached entries while the cache is too large. Everything dequeued is in its file, so they can be
     /// read from there.
-    fn forget(&mut self) {
-        while (self.tail.gauges.holds_much() || limits::LOG_APPENDS_KEPT < self.appended.len())
+    fn trim_caches(&mut self) {
+        while (self.tail.gauges.is_cache_too_large() || limits::LOG_APPENDS_KEPT < self.appended.len())
             && let Some((group, change)) = self.appended.pop_front()
         {
-            let cache = locked(&self.caches).get(&group).map(Arc::clone);
+            let cache = lock_ignoring_poison(&self.caches).get(&group).map(Arc::clone);
             if let Some(cache) = cache {
-                locked(&cache).forget(change);
+                lock_ignoring_poison(&cache).evict_through(change);
             }
         }
     }
@@ -286,35 +283,35 @@ impl Writer {
     ///
     /// Unneeded segments count as waiters too (invariant 4): at the bound nothing can be appended, so nothing else
     /// would trigger a sync.
-    fn settle(&mut self) -> io::Result<bool> {
+    fn sync_and_notify(&mut self) -> io::Result<bool> {
         let mut has_synced = false;
-        if Mutant::AckBeforeFsync.is_on() {
-            self.waiting.drain(..).for_each(|done| done());
+        if Mutant::AckBeforeFsync.is_enabled() {
+            self.callbacks.drain(..).for_each(|done| done());
             if 32 <= self.tail.sequence.0 - self.tail.synced.0 {
                 self.tail.sync()?;
             }
-        } else if !self.waiting.is_empty() || self.tail.retains() {
+        } else if !self.callbacks.is_empty() || self.tail.has_segments_to_release() {
             self.tail.sync()?;
-            self.waiting.drain(..).for_each(|done| done());
+            self.callbacks.drain(..).for_each(|done| done());
             has_synced = true;
         }
-        self.keep_up()?;
-        self.publish()?;
-        self.tail.gauges.dequeued(std::mem::take(&mut self.written_bytes));
-        self.forget();
+        self.preallocate_ahead()?;
+        self.publish_space()?;
+        self.tail.gauges.record_dequeued(std::mem::take(&mut self.written_bytes));
+        self.trim_caches();
         Ok(has_synced)
     }
 
     /// Writes a marker, unless a batch is about to follow (invariant 6).
     fn mark_if_idle(&mut self) -> io::Result<()> {
-        self.held = self.held.take().or_else(|| self.queue.try_recv().ok());
-        if matches!(self.held, Some(WriterRequest::Record(..))) { Ok(()) } else { self.mark() }
+        self.carried_over = self.carried_over.take().or_else(|| self.queue.try_recv().ok());
+        if matches!(self.carried_over, Some(WalWriterRequest::Record(..))) { Ok(()) } else { self.write_sync_marker() }
     }
 
     /// Publishes the free space, and the groups that should snapshot.
-    fn publish(&mut self) -> io::Result<()> {
-        let pressure = self.tail.measure()?;
-        self.pressure.send_if_modified(|before| {
+    fn publish_space(&mut self) -> io::Result<()> {
+        let pressure = self.tail.publish_space()?;
+        self.snapshot_demand.send_if_modified(|before| {
             let differs = *before != pressure;
             *before = pressure;
             differs
@@ -324,10 +321,10 @@ impl Writer {
 
     /// Prepares the next segment twice as fast as this one is written, so that it is ready in time and the reserve is
     /// really allocated.
-    fn keep_up(&mut self) -> io::Result<()> {
+    fn preallocate_ahead(&mut self) -> io::Result<()> {
         let parts = 1 + 2 * self.written_bytes / limits::SEGMENT_FILL_BYTES;
         for _ in 0..parts {
-            if !self.tail.segments.prepare()? {
+            if !self.tail.segments.preallocate_step()? {
                 break;
             }
         }
@@ -335,39 +332,36 @@ impl Writer {
     }
 
     /// Shuts the log down cleanly: everything is durable, and a marker records that.
-    fn finish(mut self) -> io::Result<()> {
+    fn shutdown(mut self) -> io::Result<()> {
         self.tail.sync()?;
-        self.mark()?;
+        self.write_sync_marker()?;
         self.tail.sync()
     }
 
     /// Records in the log what was synced. If there is no space now, the next write does that first.
-    fn mark(&mut self) -> io::Result<()> {
-        match self.tail.mark() {
-            Err(error) if is_passing(&error) => Ok(()),
+    fn write_sync_marker(&mut self) -> io::Result<()> {
+        match self.tail.write_sync_marker() {
+            Err(error) if is_transient(&error) => Ok(()),
             marked => marked,
         }
     }
 }
 
 #[expect(clippy::disallowed_methods, reason = "it is the log's own thread")]
-fn wait_for_room() {
+fn sleep_before_retry() {
     std::thread::sleep(limits::LOG_RETRY_INTERVAL);
 }
 
-/// One thing for the writer to do.
-pub(super) enum WriterRequest {
+pub(super) enum WalWriterRequest {
     /// Write a record, with its group's change number. A batch is synced if it has a waiter.
-    Record(Record, u64, Option<Done>),
-    /// Record what the newest snapshot of a group covers.
+    Record(WalRecord, u64, Option<SyncCallback>),
     SnapshotCoverage(GroupId, SnapshotCoverage),
-    /// Measure free space again.
-    Measure,
+    RefreshFreeSpace,
     /// Write what is queued, and stop.
     Close,
 }
 
-impl fmt::Debug for WriterRequest {
+impl fmt::Debug for WalWriterRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Record(record, change, done) => {
@@ -376,7 +370,7 @@ impl fmt::Debug for WriterRequest {
             Self::SnapshotCoverage(group, saved) => {
                 f.debug_tuple("SnapshotCoverage").field(group).field(saved).finish()
             }
-            Self::Measure => f.write_str("Measure"),
+            Self::RefreshFreeSpace => f.write_str("Measure"),
             Self::Close => f.write_str("Close"),
         }
     }

@@ -10,7 +10,6 @@ use steadfast_codec::types::{KeyError, ValueTooLong};
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $kind:ident = $prefix:literal,)*) => {
-        /// What kind of error a [`Failure`] is.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum FailureKind {
             $($(#[$doc])* $kind,)*
@@ -78,7 +77,7 @@ impl FailureKind {
     /// Redis lets a transaction go on after an error, and a script catch one. Programs expect that of their own
     /// mistakes, but not of commands that work in Redis: `LRANGE` and `DEL` in one transaction must not delete what was
     /// not returned.
-    pub fn is_limit(self) -> bool {
+    pub(crate) fn is_limit(self) -> bool {
         use FailureKind::{Busy, Limit, OutOfMemory, ScriptTimeout, TooManyVisits};
         matches!(self, Limit | TooManyVisits | ScriptTimeout | Busy | OutOfMemory)
     }
@@ -92,40 +91,37 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Makes one. The message leaves out the kind's prefix.
+    /// `message` excludes the kind's prefix.
     pub fn new(kind: FailureKind, message: impl Into<Cow<'static, str>>) -> Self {
         Self { kind, message: message.into() }
     }
 
     /// Makes a constant.
-    pub const fn fixed(kind: FailureKind, message: &'static str) -> Self {
+    pub const fn from_static(kind: FailureKind, message: &'static str) -> Self {
         Self { kind, message: Cow::Borrowed(message) }
     }
 
     /// Makes a [`FailureKind::InvalidArgument`].
-    pub const fn invalid(message: &'static str) -> Self {
-        Self::fixed(FailureKind::InvalidArgument, message)
+    pub(crate) const fn invalid_argument(message: &'static str) -> Self {
+        Self::from_static(FailureKind::InvalidArgument, message)
     }
 
     /// Makes a [`FailureKind::Limit`].
-    pub fn limit(message: impl Into<Cow<'static, str>>) -> Self {
+    pub fn limit_exceeded(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(FailureKind::Limit, message)
     }
 
-    /// Makes a [`FailureKind::Custom`].
     pub const fn custom(code_and_message: &'static str) -> Self {
-        Self::fixed(FailureKind::Custom, code_and_message)
+        Self::from_static(FailureKind::Custom, code_and_message)
     }
 
     /// Gives a kind to an error that arrives as text: from a peer, or from Lua. It displays as the same text.
     pub fn parse(text: &str) -> Self {
-        let split =
-            |(kind, prefix): &(FailureKind, &str)| Some((*kind, text.strip_prefix(prefix)?));
+        let split = |(kind, prefix): &(FailureKind, &str)| Some((*kind, text.strip_prefix(prefix)?));
         let (kind, message) = PREFIXES.iter().find_map(split).expect("one prefix is empty");
         Self::new(kind, message.to_owned())
     }
 
-    /// Returns its kind.
     pub fn kind(&self) -> FailureKind {
         self.kind
     }
@@ -136,17 +132,17 @@ impl Failure {
     }
 
     /// Returns the length of its text.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn text_len(&self) -> usize {
         self.kind.prefix().len() + self.message.len()
     }
 
     /// Returns it with more words at the end.
-    pub fn followed_by(self, more: &str) -> Self {
+    pub fn with_suffix(self, more: &str) -> Self {
         Self::new(self.kind, self.message.into_owned() + more)
     }
 
     /// Returns the error of the transaction that this limit undoes.
-    pub fn to_rolled_back(&self) -> Self {
+    pub(crate) fn to_rolled_back(&self) -> Self {
         let is_plain = self.kind.prefix() == FailureKind::Generic.prefix();
         let cause = if is_plain { self.message.clone() } else { self.to_string().into() };
         Self::new(FailureKind::RolledBack, cause)
@@ -155,7 +151,7 @@ impl Failure {
     /// Returns the limit that caused this [`FailureKind::RolledBack`].
     pub fn into_cause(self) -> Self {
         let cause = Self::parse(&self.message);
-        if cause.kind == FailureKind::OutOfMemory { cause } else { Self::limit(self.message) }
+        if cause.kind == FailureKind::OutOfMemory { cause } else { Self::limit_exceeded(self.message) }
     }
 }
 
@@ -181,21 +177,18 @@ impl From<String> for Failure {
 
 impl From<KeyError> for Failure {
     fn from(error: KeyError) -> Self {
-        Self::limit(error.to_string())
+        Self::limit_exceeded(error.to_string())
     }
 }
 
 impl From<ValueTooLong> for Failure {
     fn from(error: ValueTooLong) -> Self {
-        Self::limit(error.to_string())
+        Self::limit_exceeded(error.to_string())
     }
 }
 
-/// Redis's error for a key of the wrong type.
-pub const WRONG_TYPE: Failure = Failure::fixed(
-    FailureKind::WrongType,
-    "Operation against a key holding the wrong kind of value",
-);
+pub const WRONG_TYPE: Failure =
+    Failure::from_static(FailureKind::WrongType, "Operation against a key holding the wrong kind of value");
 
 #[cfg(test)]
 mod tests {
@@ -206,12 +199,12 @@ mod tests {
         let known = PREFIXES.iter().map(|(_, prefix)| format!("{prefix}why"));
         for text in known.chain(["", "ERR", "MY own", "OOM other"].map(str::to_owned)) {
             let failure = Failure::parse(&text);
-            assert_eq!((failure.bytes(), failure.to_string()), (text.len(), text));
+            assert_eq!((failure.text_len(), failure.to_string()), (text.len(), text));
         }
     }
 
     #[test]
-    fn kinds_that_other_nodes_act_on_survive_their_text() {
+    fn failure_kinds_used_by_peers_round_trip_as_text() {
         let shared = PREFIXES.iter().take_while(|(kind, _)| *kind != FailureKind::Custom);
         for (kind, _) in shared {
             let failure = Failure::new(*kind, "why");
@@ -224,9 +217,7 @@ mod tests {
     fn rolled_back_transaction_names_its_cause() {
         let start = "EXECABORT Transaction discarded, nothing was changed:";
         let full = Failure::new(FailureKind::OutOfMemory, "full");
-        for (cause, end) in
-            [(Failure::limit("long"), "long"), (full, "OOM command not allowed: full")]
-        {
+        for (cause, end) in [(Failure::limit_exceeded("long"), "long"), (full, "OOM command not allowed: full")] {
             let text = cause.to_rolled_back().to_string();
             assert_eq!(text, format!("{start} {end}"));
             assert_eq!(Failure::parse(&text).into_cause(), cause);

@@ -1,29 +1,29 @@
 //! Errors of limits that Redis does not have, and how they [undo a transaction](FailureKind::is_limit).
 
-use crate::entry::call::Output;
+use crate::entry::call::CallReply;
 use crate::failure::{Failure, FailureKind};
 
-pub(crate) const STRING: Failure =
-    Failure::fixed(FailureKind::Limit, "string exceeds maximum allowed size (proto-max-bulk-len)");
-pub(crate) const VISITS: Failure = Failure::fixed(
+pub(crate) const STRING_TOO_LONG: Failure =
+    Failure::from_static(FailureKind::Limit, "string exceeds maximum allowed size (proto-max-bulk-len)");
+pub(crate) const TOO_MANY_VISITS: Failure = Failure::from_static(
     FailureKind::TooManyVisits,
     "this command would look at too many items at once; nothing was changed",
 );
 /// A payload of `RESTORE` has an item that is too large, or is malformed.
-pub(crate) const PAYLOAD: Failure = Failure::fixed(FailureKind::Limit, "Bad data format");
+pub(crate) const BAD_RESTORE_PAYLOAD: Failure = Failure::from_static(FailureKind::Limit, "Bad data format");
 
 /// Returns the limit that a call exceeded, if `output` says so.
-pub fn exceeded(output: &Output) -> Option<&Failure> {
+pub fn exceeded(output: &CallReply) -> Option<&Failure> {
     output.failure().filter(|failure| failure.kind().is_limit())
 }
 
 /// Returns the error of a whole transaction if one of its replies is `output`, and that undoes it.
-pub fn aborting(output: &Output) -> Option<Failure> {
+pub(crate) fn abort_error_for(output: &CallReply) -> Option<Failure> {
     exceeded(output).map(Failure::to_rolled_back)
 }
 
 /// Returns the error of a transaction with these replies, if it was undone.
-pub fn aborted(outputs: &[Output]) -> Option<Failure> {
-    let [Output::Failed(failure)] = outputs else { return None };
+pub fn find_abort_error(outputs: &[CallReply]) -> Option<Failure> {
+    let [CallReply::Failed(failure)] = outputs else { return None };
     (failure.kind() == FailureKind::RolledBack).then(|| failure.clone())
 }

@@ -18,16 +18,16 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::Key;
 use steadfast_raft::node::api::RequestError;
-use steadfast_state::commands::Operation;
-use steadfast_state::entry::call::{Call, Output};
-use steadfast_state::entry::increment::{Increment, TtlPolicy};
+use steadfast_state::commands::CommandSpec;
+use steadfast_state::entry::call::{CallReply, RedisCall};
+use steadfast_state::entry::increment::{IncrementCommand, IncrementTtlPolicy};
 use steadfast_state::entry::reply::{KeyResult, WriteResult};
 use steadfast_state::entry::request::{BatchOptions, KeyCommand, WriteRequest};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::history::{History, Moment};
-use crate::locked;
-use crate::machine::{Machine, Process};
+use crate::history::{SimHistory, SimInstant};
+use crate::lock_ignoring_poison;
+use crate::machine::{SimMachine, SimProcess};
 
 /// How many tellers there are.
 pub(crate) const TELLERS: usize = 2;
@@ -37,21 +37,21 @@ const LATE_MAX: Duration = Duration::from_millis(500);
 
 /// What the tellers saw.
 #[derive(Debug, Default)]
-pub(crate) struct Bank {
-    seen: Mutex<Vec<Seen>>,
+pub(crate) struct SimBankHistory {
+    seen: Mutex<Vec<BankOperation>>,
 }
 
 #[derive(Clone, Debug)]
-struct Seen {
-    begin: Moment,
-    end: Moment,
+struct BankOperation {
+    begin: SimInstant,
+    end: SimInstant,
     /// Whether it increments the counter.
     counts: bool,
-    outcome: Outcome,
+    outcome: BankOutcome,
 }
 
 #[derive(Clone, Debug)]
-enum Outcome {
+enum BankOutcome {
     /// The shard's count of mutations, the bank's own count, and the accounts if they were read.
     Done {
         applied: u64,
@@ -62,22 +62,21 @@ enum Outcome {
     Unknown,
 }
 
-/// One teller.
 #[derive(Debug)]
-pub(crate) struct Teller {
+pub(crate) struct BankClient {
     number: usize,
     random: Xoshiro256PlusPlus,
-    machines: Arc<[Machine]>,
-    history: Arc<History>,
-    bank: Arc<Bank>,
+    machines: Arc<[SimMachine]>,
+    history: Arc<SimHistory>,
+    bank: Arc<SimBankHistory>,
 }
 
-impl Teller {
+impl BankClient {
     pub(crate) fn new(
         (number, seed): (usize, u64),
-        machines: &Arc<[Machine]>,
-        history: &Arc<History>,
-        bank: &Arc<Bank>,
+        machines: &Arc<[SimMachine]>,
+        history: &Arc<SimHistory>,
+        bank: &Arc<SimBankHistory>,
     ) -> Self {
         Self {
             number,
@@ -92,87 +91,87 @@ impl Teller {
     pub(crate) async fn run(mut self, stop: Arc<AtomicBool>) {
         while !stop.load(Ordering::Relaxed) {
             let machine = self.random.random_range(0..self.machines.len());
-            let (command, counts) = self.choose();
-            let patience = Duration::from_millis(self.random.random_range(200..2_500));
+            let (command, counts) = self.choose_command();
+            let timeout = Duration::from_millis(self.random.random_range(200..2_500));
             if let Some(process) = self.machines[machine].process() {
-                self.ask(process, command, counts, patience).await;
+                self.send_and_record(process, command, counts, timeout).await;
             }
             sleep(Duration::from_millis(self.random.random_range(1..120))).await;
         }
     }
 
-    fn choose(&mut self) -> (WriteRequest, bool) {
+    fn choose_command(&mut self) -> (WriteRequest, bool) {
         let mut steps = Vec::new();
         match self.random.random_range(0..10) {
-            0 => return (Self::script(), true),
-            1 => return (add("count", 1).into(), true),
-            2..4 => steps.push(add("count", 0)),
+            0 => return (Self::counter_script(), true),
+            1 => return (increment_by("count", 1).into(), true),
+            2..4 => steps.push(increment_by("count", 0)),
             4.. => {
                 let from = self.random.random_range(0..ACCOUNTS);
                 let to = (from + self.random.random_range(1..ACCOUNTS)) % ACCOUNTS;
                 let amount = self.random.random_range(1..100);
-                steps.push(add(&from.to_string(), -amount));
-                steps.push(add("count", 1));
-                steps.push(add(&to.to_string(), amount));
+                steps.push(increment_by(&from.to_string(), -amount));
+                steps.push(increment_by("count", 1));
+                steps.push(increment_by(&to.to_string(), amount));
             }
             _ => unreachable!("the range is 0..10"),
         }
         let counts = 1 < steps.len();
-        steps.extend((0..ACCOUNTS).map(|it| KeyCommand::Get(key(&it.to_string()))));
+        steps.extend((0..ACCOUNTS).map(|it| KeyCommand::Get(bank_key(&it.to_string()))));
         (WriteRequest::transaction(Vec::new(), steps, Vec::new(), u32::MAX), counts)
     }
 
     /// Returns a script that counts. What it reads must not change before it writes.
-    fn script() -> WriteRequest {
+    fn counter_script() -> WriteRequest {
         let text = "local count = (redis.call('GET', KEYS[1]) or 0) + 1 redis.call('SET', KEYS[1], count) return count";
-        let (operation, _) = Operation::named(b"EVAL").expect("it is listed");
-        let words = vec![text.into(), "1".into(), Bytes::copy_from_slice(key("count").as_bytes())];
-        WriteRequest::batch(Vec::new(), [Call { operation, words }], BatchOptions::default())
+        let (operation, _) = CommandSpec::by_name(b"EVAL").expect("it is listed");
+        let args = vec![text.into(), "1".into(), Bytes::copy_from_slice(bank_key("count").as_bytes())];
+        WriteRequest::batch(Vec::new(), [RedisCall { operation, args }], BatchOptions::default())
     }
 
-    async fn ask(&self, process: Process, command: WriteRequest, counts: bool, patience: Duration) {
-        let begin = self.history.mark(format_args!("teller {} asks {command:?}", self.number));
-        let deadline = Instant::now() + patience;
+    async fn send_and_record(&self, process: SimProcess, command: WriteRequest, counts: bool, timeout: Duration) {
+        let begin = self.history.record_event(format_args!("teller {} asks {command:?}", self.number));
+        let deadline = Instant::now() + timeout;
         let machine = &self.machines[process.machine];
         let asking = process.freezer.clone().run(process.node.write(command, deadline));
         let outcome = tokio::select! {
             biased;
-            () = machine.gone(process.number) => Outcome::Unknown,
-            answer = timeout_at(deadline + LATE_MAX, asking) => match answer {
-                Err(_late) => Outcome::Unknown,
-                Ok(Ok(answer)) => done(&answer.body, answer.header.applied.0),
-                Ok(Err(RequestError::Unknown(_))) => Outcome::Unknown,
+            () = machine.wait_for_exit(process.number) => BankOutcome::Unknown,
+            response = timeout_at(deadline + LATE_MAX, asking) => match response {
+                Err(_late) => BankOutcome::Unknown,
+                Ok(Ok(response)) => result_to_outcome(&response.body, response.header.applied.0),
+                Ok(Err(RequestError::Unknown(_))) => BankOutcome::Unknown,
                 Ok(Err(RequestError::NotApplied(_) | RequestError::Redirect(_))) => {
-                    Outcome::NotApplied
+                    BankOutcome::NotApplied
                 }
             },
         };
-        let end = self.history.mark(format_args!("teller {} has {outcome:?}", self.number));
-        locked(&self.bank.seen).push(Seen { begin, end, counts, outcome });
+        let end = self.history.record_event(format_args!("teller {} has {outcome:?}", self.number));
+        lock_ignoring_poison(&self.bank.seen).push(BankOperation { begin, end, counts, outcome });
     }
 }
 
-fn key(name: &str) -> Key {
+fn bank_key(name: &str) -> Key {
     Key::try_from(Bytes::from(format!("{{bank}}{name}"))).expect("a short key")
 }
 
-fn add(name: &str, by: i64) -> KeyCommand {
-    KeyCommand::Increment(Box::new(Increment {
-        key: key(name),
+fn increment_by(name: &str, by: i64) -> KeyCommand {
+    KeyCommand::Increment(Box::new(IncrementCommand {
+        key: bank_key(name),
         by,
         initial: 0,
         min: None,
         max: None,
-        life: TtlPolicy::Kept,
+        ttl_policy: IncrementTtlPolicy::Keep,
     }))
 }
 
-fn done(result: &WriteResult, applied: u64) -> Outcome {
+fn result_to_outcome(result: &WriteResult, applied: u64) -> BankOutcome {
     let (mut counted, mut accounts) = (Vec::new(), Vec::new());
     for result in result.results() {
         match result {
             KeyResult::Incremented(sum) => counted.push(sum.value),
-            KeyResult::Output(Output::Integer(count)) => counted.push(*count),
+            KeyResult::Output(CallReply::Integer(count)) => counted.push(*count),
             KeyResult::Found(None) => accounts.push(0),
             KeyResult::Found(Some(found)) => {
                 let text = String::from_utf8_lossy(found.value.as_bytes());
@@ -185,46 +184,45 @@ fn done(result: &WriteResult, applied: u64) -> Outcome {
     }
     assert!(!counted.is_empty(), "numbers can be counted: {result:?}");
     // Alone, or between the two accounts.
-    Outcome::Done { applied, count: counted[counted.len() / 2], accounts }
+    BankOutcome::Done { applied, count: counted[counted.len() / 2], accounts }
 }
 
-impl Bank {
-    /// Returns everything that is wrong with what the tellers saw.
-    pub(crate) fn check(&self) -> Vec<String> {
-        let seen = locked(&self.seen);
+impl SimBankHistory {
+    pub(crate) fn find_violations(&self) -> Vec<String> {
+        let seen = lock_ignoring_poison(&self.seen);
         let mut problems = Vec::new();
         let mut counts = BTreeMap::new();
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for it in seen.iter() {
-            let Outcome::Done { applied, count, accounts } = &it.outcome else { continue };
+            let BankOutcome::Done { applied, count, accounts } = &it.outcome else { continue };
             if accounts.iter().sum::<i64>() != 0 {
                 problems.push(format!("the accounts are no longer balanced: {it:?}"));
             }
             if it.counts && counts.insert(*count, it).is_some() {
                 problems.push(format!("the count {count} is given twice: {it:?}"));
             }
-            answers.push((*applied, *count, it));
+            responses.push((*applied, *count, it));
         }
-        answers.sort_by_key(|(applied, count, _)| (*applied, *count));
-        for pair in answers.windows(2) {
+        responses.sort_by_key(|(applied, count, _)| (*applied, *count));
+        for pair in responses.windows(2) {
             let [(before, low, _), (after, high, it)] = pair else { continue };
             if high < low || (it.counts && (before == after || low == high)) {
                 problems.push(format!("the count goes from {low} to {high}: {it:?}"));
             }
         }
-        for (_, count, it) in &answers {
-            let floor = answers.iter().filter(|(_, _, other)| other.end.order < it.begin.order);
+        for (_, count, it) in &responses {
+            let floor = responses.iter().filter(|(_, _, other)| other.end.order < it.begin.order);
             if floor.map(|(_, low, _)| low).max() > Some(count) {
                 problems.push(format!("the count {count} went back: {it:?}"));
             }
         }
-        let asked = |it: &&Seen| it.counts && !matches!(it.outcome, Outcome::NotApplied);
+        let asked = |it: &&BankOperation| it.counts && !matches!(it.outcome, BankOutcome::NotApplied);
         let most = i64::try_from(seen.iter().filter(asked).count()).expect("a run is short");
         if counts.last_key_value().is_some_and(|(count, _)| most < *count) {
             problems.push(format!("more was counted than the {most} that may have been"));
         }
-        if answers.len() < 20 {
-            problems.push(format!("the tellers had only {} answers", answers.len()));
+        if responses.len() < 20 {
+            problems.push(format!("the tellers had only {} answers", responses.len()));
         }
         problems
     }

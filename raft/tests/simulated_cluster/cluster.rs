@@ -8,20 +8,20 @@ use std::time::Duration;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{ClusterId, LogPosition, NodeId, ShardId};
-use steadfast_raft::node::Settings;
-use steadfast_raft::node::api::{InitRequest, ShardHash, ShardStatus};
+use steadfast_raft::node::NodeSettings;
+use steadfast_raft::node::api::{BootstrapRequest, LocalShardStatus, ReplicaStateHash};
 use steadfast_raft::sys::runtime;
-use steadfast_state::entry::eviction::Policy;
+use steadfast_state::entry::eviction::EvictionPolicy;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::client::Keys;
-use super::machine::{Network, Timekeeping};
-use crate::bank::{Bank, TELLERS, Teller};
-use crate::client::{CLIENTS, Client, KEYS};
-use crate::history::{Ask, Freshness, History, Record};
-use crate::locked;
-use crate::machine::{Machine, address, machine_of};
-use crate::trace::{Trace, Traced};
+use super::client::SimKeyNames;
+use super::machine::{FaultyNetwork, LogTimeTracker};
+use crate::bank::{BankClient, SimBankHistory, TELLERS};
+use crate::client::{CLIENTS, KEYS, SimClient};
+use crate::history::{HistoryRecord, SimHistory, SimReadFreshness, SimRequest};
+use crate::lock_ignoring_poison;
+use crate::machine::{SimMachine, machine_of_node, peer_address};
+use crate::trace::{FinishedTrace, SimTrace};
 
 /// How long a cluster without faults may take until every node serves again.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,14 +38,13 @@ const MEMORY_BYTES_MAX: u64 = 12_000;
 /// How often the cluster is polled.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A simulated cluster.
 #[derive(Debug)]
-pub(crate) struct Cluster {
-    pub(crate) machines: Arc<[Machine]>,
-    pub(crate) network: Arc<Network>,
-    pub(crate) history: Arc<History>,
-    pub(crate) keys: Arc<Keys>,
-    pub(crate) bank: Arc<Bank>,
+pub(crate) struct SimCluster {
+    pub(crate) machines: Arc<[SimMachine]>,
+    pub(crate) network: Arc<FaultyNetwork>,
+    pub(crate) history: Arc<SimHistory>,
+    pub(crate) keys: Arc<SimKeyNames>,
+    pub(crate) bank: Arc<SimBankHistory>,
     seed: u64,
     /// How many machines bootstrap the cluster. The others are spares that can join.
     founders: usize,
@@ -55,34 +54,34 @@ pub(crate) struct Cluster {
     pub(crate) evicts: bool,
     /// The highest eviction count that a node has reported.
     evicted: AtomicU64,
-    trace: Trace,
+    trace: SimTrace,
     stop: Arc<AtomicBool>,
     notes: Mutex<Vec<String>>,
     problems: Mutex<Vec<String>>,
     /// The cluster id that `init` returned.
     founded: Mutex<Option<ClusterId>>,
     hashes: Mutex<BTreeMap<(ShardId, LogPosition), u128>>,
-    timekeeping: Mutex<BTreeMap<u32, Timekeeping>>,
+    timekeeping: Mutex<BTreeMap<u32, LogTimeTracker>>,
     /// Where operators last wanted each shard to be led.
     pub(crate) chosen: Mutex<BTreeMap<ShardId, NodeId>>,
     /// How many clients there have been.
     clients: AtomicUsize,
 }
 
-impl Cluster {
+impl SimCluster {
     /// Returns machines without processes, including this many `spares`. `keeps`: whether to keep the trace's lines.
     pub(crate) fn new(seed: u64, keeps: bool, spares: usize) -> Self {
-        let trace = Trace::new(keeps);
+        let trace = SimTrace::new(keeps);
         let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
         let evicts = seed % EVICTS_EVERY == 2;
         let memory_bytes_max = evicts.then_some(MEMORY_BYTES_MAX);
-        let settings = Settings { memory_bytes_max, ..settings(&mut random) };
-        let network = Arc::new(Network::new(&mut random));
+        let settings = NodeSettings { memory_bytes_max, ..random_settings(&mut random) };
+        let network = Arc::new(FaultyNetwork::new(&mut random));
         let founders = if random.random_bool(0.25) { 5 } else { 3 };
         let count = founders + spares;
         let shards = random.random_range(1..=SHARDS_MAX);
         let machines: Vec<_> = (0..count)
-            .map(|index| Machine::new((index, count), random.random(), &network, &trace, &settings))
+            .map(|index| SimMachine::new((index, count), random.random(), &network, &trace, &settings))
             .collect();
         for machine in &machines {
             machine.clock.skew_ms.store(random.random_range(-5_000..5_000), Ordering::Relaxed);
@@ -90,8 +89,8 @@ impl Cluster {
         Self {
             machines: machines.into(),
             network,
-            history: Arc::new(History::new(&trace)),
-            keys: Arc::new(Keys::new(shards)),
+            history: Arc::new(SimHistory::new(&trace)),
+            keys: Arc::new(SimKeyNames::new(shards)),
             bank: Arc::default(),
             seed,
             founders,
@@ -111,78 +110,77 @@ impl Cluster {
     }
 
     /// Draws one of all shards, the meta shard among them.
-    pub(crate) fn draw_shard(&self, random: &mut Xoshiro256PlusPlus) -> ShardId {
+    pub(crate) fn random_shard(&self, random: &mut Xoshiro256PlusPlus) -> ShardId {
         ShardId(random.random_range(0..=self.shards))
     }
 
-    pub(crate) fn note(&self, what: &str) {
-        self.trace.add(format_args!("{what}"));
-        locked(&self.notes).push(format!("{:>6} {what}", self.history.now_ms()));
+    pub(crate) fn add_note(&self, what: &str) {
+        self.trace.record(format_args!("{what}"));
+        lock_ignoring_poison(&self.notes).push(format!("{:>6} {what}", self.history.now_ms()));
     }
 
-    pub(crate) fn problem(&self, what: String) {
-        self.note(&format!("PROBLEM {what}"));
-        locked(&self.problems).push(what);
+    pub(crate) fn report_violation(&self, what: String) {
+        self.add_note(&format!("PROBLEM {what}"));
+        lock_ignoring_poison(&self.problems).push(what);
     }
 
-    pub(crate) fn expect(&self, done: Result<(), String>) {
+    pub(crate) fn report_if_error(&self, done: Result<(), String>) {
         if let Err(why) = done {
-            self.problem(why);
+            self.report_violation(why);
         }
     }
 
     pub(crate) fn notes(&self) -> Vec<String> {
-        locked(&self.notes).clone()
+        lock_ignoring_poison(&self.notes).clone()
     }
 
-    pub(crate) fn problems(&self) -> Vec<String> {
-        locked(&self.problems).clone()
+    pub(crate) fn violations(&self) -> Vec<String> {
+        lock_ignoring_poison(&self.problems).clone()
     }
 
-    pub(crate) fn traced(&self) -> Traced {
+    pub(crate) fn finish_trace(&self) -> FinishedTrace {
         self.trace.finish()
     }
 
-    /// Returns, by shard, the intervals of true time in which D5 guarantees nothing about TTLs.
-    pub(crate) fn timeless(&self) -> BTreeMap<u32, Vec<(u64, u64)>> {
+    /// Returns, by shard, the intervals of true time in which decision 5 guarantees nothing about TTLs.
+    pub(crate) fn ttl_unguaranteed_intervals(&self) -> BTreeMap<u32, Vec<(u64, u64)>> {
         let now_ms = self.history.now_ms();
-        let timekeeping = locked(&self.timekeeping);
-        timekeeping.iter().map(|(&shard, it)| (shard, it.stretches(now_ms))).collect()
+        let timekeeping = lock_ignoring_poison(&self.timekeeping);
+        timekeeping.iter().map(|(&shard, it)| (shard, it.unguaranteed_intervals(now_ms))).collect()
     }
 
-    /// Returns how many snapshots there are on all disks.
-    pub(crate) fn snapshots(&self) -> usize {
-        self.machines.iter().map(Machine::snapshots).sum()
+    pub(crate) fn snapshot_count(&self) -> usize {
+        self.machines.iter().map(SimMachine::snapshot_count).sum()
     }
 
     /// Returns the cluster that a machine belongs to, if there is one and it can tell.
-    fn cluster_of(&self, machine: &Machine) -> Option<ClusterId> {
+    fn cluster_id_of(&self, machine: &SimMachine) -> Option<ClusterId> {
         Some(machine.node()?.status().member?.0)
     }
 
     /// Checks that there is one cluster, and all belong to it.
-    pub(crate) fn check_cluster(&self) {
-        let founded = *locked(&self.founded);
+    pub(crate) fn check_single_cluster(&self) {
+        let founded = *lock_ignoring_poison(&self.founded);
         for machine in self.machines.iter() {
-            let cluster = self.cluster_of(machine);
+            let cluster = self.cluster_id_of(machine);
             if cluster != founded {
                 let m = machine.index + 1;
-                self.problem(format!("m{m} is of {cluster:?}, not of {founded:?}"));
+                self.report_violation(format!("m{m} is of {cluster:?}, not of {founded:?}"));
             }
         }
     }
 
     /// Asks a machine to bootstrap the cluster, or to resume that.
-    pub(crate) async fn init(&self, machine: &Machine, patience: Duration) -> Result<(), String> {
+    pub(crate) async fn bootstrap_via(&self, machine: &SimMachine, patience: Duration) -> Result<(), String> {
         let process = machine.process().ok_or("nothing runs there")?;
-        let nodes = (0..self.founders).map(address).collect();
-        let request = InitRequest { nodes, shards: self.shards, replicas: REPLICAS };
-        let asking = async { process.node.init(request, Instant::now() + patience).await };
-        let answer = timeout(patience, process.freezer.clone().run(asking)).await;
-        let answer = answer.map_err(|_late| "no answer")?.map_err(|error| error.to_string())?;
-        let known = *locked(&self.founded).get_or_insert(answer.cluster);
-        if known != answer.cluster {
-            self.problem(format!("{} was founded beside {known}", answer.cluster));
+        let nodes = (0..self.founders).map(peer_address).collect();
+        let request = BootstrapRequest { nodes, shards: self.shards, replicas: REPLICAS };
+        let asking = async { process.node.init_cluster(request, Instant::now() + patience).await };
+        let response = timeout(patience, process.freezer.clone().run(asking)).await;
+        let response = response.map_err(|_late| "no answer")?.map_err(|error| error.to_string())?;
+        let known = *lock_ignoring_poison(&self.founded).get_or_insert(response.cluster);
+        if known != response.cluster {
+            self.report_violation(format!("{} was founded beside {known}", response.cluster));
         }
         Ok(())
     }
@@ -195,79 +193,77 @@ impl Cluster {
         loop {
             let node = self.machines[0].node();
             let deadline = Instant::now() + Duration::from_secs(5);
-            let Some(node) = node else { return self.problem("nothing runs there".into()) };
-            match node.set_eviction(Policy::VolatileLru, deadline).await {
+            let Some(node) = node else { return self.report_violation("nothing runs there".into()) };
+            match node.set_eviction_policy(EvictionPolicy::VolatileLru, deadline).await {
                 Ok(_) => return,
-                Err(error) => self.note(&format!("the policy is not set yet: {error}")),
+                Err(error) => self.add_note(&format!("the policy is not set yet: {error}")),
             }
         }
     }
 
-    /// Starts the clients. They run until [`Cluster::finish`].
+    /// Starts the clients. They run until [`SimCluster::finish`].
     pub(crate) fn start_clients(&self) -> Vec<runtime::Task<()>> {
         let client = |_| runtime::spawn(self.new_client().run(Arc::clone(&self.stop)));
         let teller = |number| {
             let who = (number, self.seed);
-            let teller = Teller::new(who, &self.machines, &self.history, &self.bank);
+            let teller = BankClient::new(who, &self.machines, &self.history, &self.bank);
             runtime::spawn(teller.run(Arc::clone(&self.stop)))
         };
         (0..CLIENTS).map(client).chain((0..TELLERS).map(teller)).collect()
     }
 
-    /// Returns one more client. Those of [`Cluster::start_clients`] are the first.
-    pub(crate) fn new_client(&self) -> Client {
+    /// Returns one more client. Those of [`SimCluster::start_clients`] are the first.
+    pub(crate) fn new_client(&self) -> SimClient {
         let number = self.clients.fetch_add(1, Ordering::Relaxed);
-        Client::new((number, self.seed), &self.machines, &self.history, &self.keys)
+        SimClient::new((number, self.seed), &self.machines, &self.history, &self.keys)
     }
 
-    /// Polls the cluster continuously.
-    pub(crate) async fn watch(self: Arc<Self>) {
+    pub(crate) async fn poll_forever(self: Arc<Self>) {
         loop {
-            self.look().await;
+            self.poll_once().await;
             sleep(LOOK_INTERVAL).await;
         }
     }
 
-    async fn look(&self) {
+    async fn poll_once(&self) {
         let now_ms = self.history.now_ms();
-        self.keep_time(now_ms);
+        self.track_log_time(now_ms);
         for machine in self.machines.iter() {
             self.compare_hashes(machine).await;
-            let removed = machine.node().map(|node| node.removed());
+            let removed = machine.node().map(|node| node.removed_key_counts());
             self.evicted.fetch_max(removed.map_or(0, |it| it.evicted), Ordering::Relaxed);
         }
     }
 
-    fn keep_time(&self, now_ms: u64) {
-        let mut timekeeping = locked(&self.timekeeping);
-        for node in self.machines.iter().filter_map(Machine::node) {
-            for ShardStatus { shard, voters, .. } in node.status().shards {
+    fn track_log_time(&self, now_ms: u64) {
+        let mut timekeeping = lock_ignoring_poison(&self.timekeeping);
+        for node in self.machines.iter().filter_map(SimMachine::node) {
+            for LocalShardStatus { shard, voters, .. } in node.status().shards {
                 if !voters.is_empty() {
-                    let members = voters.iter().map(|&node| machine_of(node)).collect();
-                    let new = || Timekeeping::new(members, now_ms);
+                    let members = voters.iter().map(|&node| machine_of_node(node)).collect();
+                    let new = || LogTimeTracker::new(members, now_ms);
                     timekeeping.entry(shard.0).or_insert_with(new);
                 }
             }
         }
         for shard in timekeeping.values_mut() {
-            shard.look(now_ms, &self.machines, &self.network);
+            shard.sample(now_ms, &self.machines, &self.network);
         }
     }
 
     /// Checks that the replicas on a machine have what every other had at the same position
     /// (invariant 3). Returns how far each is.
-    pub(crate) async fn compare_hashes(&self, machine: &Machine) -> BTreeMap<ShardId, LogPosition> {
+    pub(crate) async fn compare_hashes(&self, machine: &SimMachine) -> BTreeMap<ShardId, LogPosition> {
         let mut positions = BTreeMap::new();
         let Some(node) = machine.node() else { return positions };
-        for ShardStatus { shard, .. } in node.status().shards {
-            let Some(ShardHash { applied: Some(position), hash, .. }) = node.hash(shard).await
-            else {
+        for LocalShardStatus { shard, .. } in node.status().shards {
+            let Some(ReplicaStateHash { applied: Some(position), hash, .. }) = node.state_hash(shard).await else {
                 continue;
             };
-            let known = *locked(&self.hashes).entry((shard, position)).or_insert(hash);
+            let known = *lock_ignoring_poison(&self.hashes).entry((shard, position)).or_insert(hash);
             if known != hash {
                 let m = machine.index + 1;
-                self.problem(format!("{shard} on m{m} is not as elsewhere at {position}"));
+                self.report_violation(format!("{shard} on m{m} is not as elsewhere at {position}"));
             }
             positions.insert(shard, position);
         }
@@ -275,67 +271,67 @@ impl Cluster {
     }
 
     /// Checks that a cluster without faults serves every key at every node, in time.
-    pub(crate) async fn recover(&self) {
+    pub(crate) async fn check_all_keys_served(&self) {
         let begun = Instant::now();
         let mut client = self.new_client();
         for (index, machine) in self.machines.iter().enumerate() {
             let served = timeout(RECOVERY_TIMEOUT, async {
                 for key in 0..KEYS {
-                    while !self.read(&mut client, machine, key).await {
+                    while !self.try_read_key(&mut client, machine, key).await {
                         sleep(LOOK_INTERVAL).await;
                     }
                 }
             });
             if served.await.is_err() {
                 let status = machine.node().map(|node| node.status().shards);
-                self.problem(format!("m{} does not serve again: {status:?}", index + 1));
+                self.report_violation(format!("m{} does not serve again: {status:?}", index + 1));
             }
         }
-        self.note(&format!("served again after {} ms", begun.elapsed().as_millis()));
+        self.add_note(&format!("served again after {} ms", begun.elapsed().as_millis()));
     }
 
-    pub(crate) async fn read(&self, client: &mut Client, machine: &Machine, key: usize) -> bool {
+    pub(crate) async fn try_read_key(&self, client: &mut SimClient, machine: &SimMachine, key: usize) -> bool {
         let Some(process) = machine.process() else { return false };
-        let ask = Ask::Read { freshness: Freshness::Linearizable };
-        client.ask(process, key, ask, Duration::from_secs(2)).await
+        let ask = SimRequest::Read { freshness: SimReadFreshness::Linearizable };
+        client.send_and_record(process, key, ask, Duration::from_secs(2)).await
     }
 
     pub(crate) async fn stop_clients(&self, clients: Vec<runtime::Task<()>>) {
         self.stop.store(true, Ordering::Relaxed);
         for client in clients {
             if let Err(error) = client.await {
-                self.problem(format!("a client ended badly: {error}"));
+                self.report_violation(format!("a client ended badly: {error}"));
             }
         }
     }
 
     /// Ends the clients, reads every key through every node, and compares the replicas.
-    pub(crate) async fn finish(&self, clients: Vec<runtime::Task<()>>) -> Vec<Record> {
+    pub(crate) async fn finish(&self, clients: Vec<runtime::Task<()>>) -> Vec<HistoryRecord> {
         self.stop_clients(clients).await;
         let mut client = self.new_client();
         for machine in self.machines.iter() {
             for key in 0..KEYS {
-                if !self.read(&mut client, machine, key).await {
+                if !self.try_read_key(&mut client, machine, key).await {
                     let m = machine.index + 1;
-                    self.problem(format!("m{m} cannot read key {key} with all well"));
+                    self.report_violation(format!("m{m} cannot read key {key} with all well"));
                 }
             }
         }
-        self.check_cluster();
+        self.check_single_cluster();
         if self.evicts && self.evicted.load(Ordering::Relaxed) == 0 {
-            self.problem("nothing was evicted".into());
+            self.report_violation("nothing was evicted".into());
         }
-        if timeout(SETTLE_TIMEOUT, self.settle()).await.is_err() {
-            self.problem("the replicas do not become equal".into());
+        if timeout(SETTLE_TIMEOUT, self.wait_for_convergence()).await.is_err() {
+            self.report_violation("the replicas do not become equal".into());
         }
         for machine in self.machines.iter() {
-            self.expect(machine.stop().await);
+            self.report_if_error(machine.stop().await);
         }
-        self.history.take()
+        self.history.take_records()
     }
 
     /// Waits until all replicas of each shard have applied the same, and compares them.
-    async fn settle(&self) {
+    async fn wait_for_convergence(&self) {
         loop {
             let mut replicas: BTreeMap<ShardId, Vec<LogPosition>> = BTreeMap::new();
             for machine in self.machines.iter() {
@@ -343,12 +339,11 @@ impl Cluster {
                     replicas.entry(shard).or_default().push(position);
                 }
             }
-            let members = |shard: &ShardId| locked(&self.timekeeping)[&shard.0].members();
+            let members = |shard: &ShardId| lock_ignoring_poison(&self.timekeeping)[&shard.0].member_count();
             let equal = |(shard, positions): (&ShardId, &Vec<LogPosition>)| {
-                positions.len() == members(shard)
-                    && positions.iter().all(|&position| position == positions[0])
+                positions.len() == members(shard) && positions.iter().all(|&position| position == positions[0])
             };
-            if replicas.len() == locked(&self.timekeeping).len() && replicas.iter().all(equal) {
+            if replicas.len() == lock_ignoring_poison(&self.timekeeping).len() && replicas.iter().all(equal) {
                 return;
             }
             sleep(LOOK_INTERVAL).await;
@@ -357,11 +352,11 @@ impl Cluster {
 }
 
 /// Draws settings that make the log rotate within a run.
-fn settings(random: &mut Xoshiro256PlusPlus) -> Settings {
-    Settings {
+fn random_settings(random: &mut Xoshiro256PlusPlus) -> NodeSettings {
+    NodeSettings {
         segment_bytes: [256, 512, 1024][random.random_range(0..3)] << 10,
         segments_max: random.random_range(2..5),
         log_memory_bytes_max: [512, 1024, 4096][random.random_range(0..3)] << 10,
-        ..Settings::default()
+        ..NodeSettings::default()
     }
 }

@@ -5,12 +5,12 @@ use std::sync::{Mutex, MutexGuard};
 
 use tokio::time::Instant;
 
-use crate::locked;
-use crate::trace::Trace;
+use crate::lock_ignoring_poison;
+use crate::trace::SimTrace;
 
 /// A point of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Moment {
+pub(crate) struct SimInstant {
     /// Its place among all beginnings and ends: the true real-time order.
     pub(crate) order: u64,
     /// Milliseconds of true time since the run began.
@@ -19,7 +19,7 @@ pub(crate) struct Moment {
 
 /// The guarantee that a read asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Freshness {
+pub(crate) enum SimReadFreshness {
     Linearizable,
     /// The same at whichever replica is asked: no node forwards the request.
     AtReplica,
@@ -32,7 +32,7 @@ pub(crate) enum Freshness {
 
 /// A reply's position in a shard's history: count and time grow along its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct At {
+pub(crate) struct HistoryPosition {
     pub(crate) shard: u32,
     /// The count of mutations.
     pub(crate) applied: u64,
@@ -44,7 +44,7 @@ pub(crate) struct At {
 
 /// What must hold for the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum If {
+pub(crate) enum SimCondition {
     Always,
     Absent,
     Present,
@@ -53,61 +53,59 @@ pub(crate) enum If {
 
 /// What a client asked. Each put has an id of its own, which its value begins with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ask {
-    Put { id: u64, ttl_ms: Option<u64>, condition: If },
-    Delete { condition: If },
-    Read { freshness: Freshness },
+pub(crate) enum SimRequest {
+    Put { id: u64, ttl_ms: Option<u64>, condition: SimCondition },
+    Delete { condition: SimCondition },
+    Read { freshness: SimReadFreshness },
 }
 
-/// The outcome of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum SimOutcome {
     /// The put is the mutation number `at.applied`.
-    Stored { created: bool, at: At },
+    Stored { created: bool, at: HistoryPosition },
     /// The deletion is the mutation number `at.applied`, if there was anything to delete.
-    Deleted { existed: bool, at: At },
+    Deleted { existed: bool, at: HistoryPosition },
     /// The condition did not hold.
-    Refused { current: Option<u64>, at: At },
+    Refused { current: Option<u64>, at: HistoryPosition },
     /// A read found the put `id`.
-    Found { id: u64, revision: u64, at: At },
+    Found { id: u64, revision: u64, at: HistoryPosition },
     /// A read found nothing.
-    Absent { at: At },
+    Absent { at: HistoryPosition },
     /// Nothing happened, and nothing will.
     NotApplied(String),
     /// The outcome is unknown. For a read: there was no reply.
     Unknown(String),
 }
 
-/// One operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Record {
+pub(crate) struct HistoryRecord {
     pub(crate) client: usize,
     pub(crate) machine: usize,
     pub(crate) key: usize,
-    pub(crate) ask: Ask,
-    pub(crate) begin: Moment,
-    pub(crate) end: Moment,
-    pub(crate) outcome: Outcome,
+    pub(crate) ask: SimRequest,
+    pub(crate) begin: SimInstant,
+    pub(crate) end: SimInstant,
+    pub(crate) outcome: SimOutcome,
 }
 
 /// Collects the operations of a run.
 #[derive(Debug)]
-pub(crate) struct History {
+pub(crate) struct SimHistory {
     origin: Instant,
-    trace: Trace,
-    inner: Mutex<Inner>,
+    trace: SimTrace,
+    inner: Mutex<SimHistoryInner>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct SimHistoryInner {
     order: u64,
     ids: u64,
-    records: Vec<Record>,
+    records: Vec<HistoryRecord>,
 }
 
-impl Outcome {
+impl SimOutcome {
     /// Returns the reply's position, if there is one.
-    pub(crate) fn at(&self) -> Option<At> {
+    pub(crate) fn position(&self) -> Option<HistoryPosition> {
         match self {
             Self::Stored { at, .. }
             | Self::Deleted { at, .. }
@@ -119,13 +117,13 @@ impl Outcome {
     }
 }
 
-impl History {
-    pub(crate) fn new(trace: &Trace) -> Self {
+impl SimHistory {
+    pub(crate) fn new(trace: &SimTrace) -> Self {
         Self { origin: Instant::now(), trace: trace.clone(), inner: Mutex::default() }
     }
 
-    fn inner(&self) -> MutexGuard<'_, Inner> {
-        locked(&self.inner)
+    fn lock_inner(&self) -> MutexGuard<'_, SimHistoryInner> {
+        lock_ignoring_poison(&self.inner)
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
@@ -133,37 +131,35 @@ impl History {
     }
 
     /// Returns an id that no other put has.
-    pub(crate) fn next_id(&self) -> u64 {
-        let mut inner = self.inner();
+    pub(crate) fn next_put_id(&self) -> u64 {
+        let mut inner = self.lock_inner();
         inner.ids += 1;
         inner.ids
     }
 
-    /// Marks the beginning of an operation.
-    pub(crate) fn begin(&self, client: usize, machine: usize, key: usize, ask: Ask) -> Moment {
+    pub(crate) fn begin_operation(&self, client: usize, machine: usize, key: usize, ask: SimRequest) -> SimInstant {
         let m = machine + 1;
-        self.mark(format_args!("client {client} asks m{m} about {key}: {ask:?}"))
+        self.record_event(format_args!("client {client} asks m{m} about {key}: {ask:?}"))
     }
 
-    /// Marks the end of an operation.
-    pub(crate) fn end(&self, client: usize, outcome: &Outcome) -> Moment {
-        self.mark(format_args!("client {client} has {outcome:?}"))
+    pub(crate) fn end_operation(&self, client: usize, outcome: &SimOutcome) -> SimInstant {
+        self.record_event(format_args!("client {client} has {outcome:?}"))
     }
 
     /// Records an event, and returns the current moment.
-    pub(crate) fn mark(&self, what: fmt::Arguments<'_>) -> Moment {
-        self.trace.add(what);
+    pub(crate) fn record_event(&self, what: fmt::Arguments<'_>) -> SimInstant {
+        self.trace.record(what);
         let ms = self.now_ms();
-        let mut inner = self.inner();
+        let mut inner = self.lock_inner();
         inner.order += 1;
-        Moment { order: inner.order, ms }
+        SimInstant { order: inner.order, ms }
     }
 
-    pub(crate) fn add(&self, record: Record) {
-        self.inner().records.push(record);
+    pub(crate) fn add_record(&self, record: HistoryRecord) {
+        self.lock_inner().records.push(record);
     }
 
-    pub(crate) fn take(&self) -> Vec<Record> {
-        std::mem::take(&mut self.inner().records)
+    pub(crate) fn take_records(&self) -> Vec<HistoryRecord> {
+        std::mem::take(&mut self.lock_inner().records)
     }
 }

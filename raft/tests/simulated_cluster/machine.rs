@@ -1,6 +1,6 @@
 //! One simulated machine: a disk, clocks, a place on the network, and at most one process.
 //!
-//! When D5's guarantee on TTLs holds.
+//! When decision 5's guarantee on TTLs holds.
 //!
 //! The guarantee rests on a chain: each new leader gets log time from a process that had it. If a majority of a shard's
 //! machines restarts before its processes have learnt the time, the chain is broken, and log time restarts from the
@@ -17,19 +17,19 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use rand::{Rng, RngExt};
 use steadfast_codec::types::NodeId;
-use steadfast_raft::node::{NodeConfig, Seams, Settings};
+use steadfast_raft::node::{NodeConfig, NodeIo, NodeSettings};
 use steadfast_raft::service::Node;
-use steadfast_raft::snapshot::PlainSnapshots;
+use steadfast_raft::snapshot::PlainSnapshotStore;
 use steadfast_raft::sys::clock::SimClock;
 use steadfast_raft::sys::disk::{Disk, SimDisk};
-use steadfast_raft::sys::net::sim::Fabric;
-use steadfast_raft::sys::net::{Address, SimNet};
-use steadfast_raft::sys::runtime::freezer::Freezer;
-use steadfast_raft::sys::runtime::{Threads, watch};
+use steadfast_raft::sys::net::sim::SimNetwork;
+use steadfast_raft::sys::net::{PeerAddress, SimHostNetwork};
+use steadfast_raft::sys::runtime::freezer::ProcessFreezer;
+use steadfast_raft::sys::runtime::{RuntimeThreads, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::locked;
-use crate::trace::{Seen, Trace};
+use super::lock_ignoring_poison;
+use crate::trace::{SimTrace, TracedIo};
 
 /// The wall clocks' common start, in Unix milliseconds.
 const WALL_MS: u64 = 1_800_000_000_000;
@@ -41,28 +41,25 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest that a sync usually takes, in milliseconds.
 const SYNC_MS_MAX: u64 = 20;
 
-/// What a crash does to the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Crash {
+pub(crate) enum CrashDiskEffect {
     /// The process dies, the page cache stays.
     Kill,
     /// What was not synced may be lost.
     PowerCut,
 }
 
-/// A process on a machine.
 #[derive(Clone, Debug)]
-pub(crate) struct Process {
+pub(crate) struct SimProcess {
     pub(crate) node: Node,
-    pub(crate) freezer: Freezer,
+    pub(crate) freezer: ProcessFreezer,
     pub(crate) since: Instant,
     pub(crate) number: u64,
     pub(crate) machine: usize,
 }
 
-/// One simulated machine.
 #[derive(Debug)]
-pub(crate) struct Machine {
+pub(crate) struct SimMachine {
     pub(crate) index: usize,
     /// How many machines there are.
     count: usize,
@@ -70,10 +67,10 @@ pub(crate) struct Machine {
     pub(crate) clock: Arc<SimClock>,
     /// How long a sync usually takes.
     pub(crate) sync_latency: Duration,
-    network: Arc<Network>,
-    trace: Trace,
-    settings: Settings,
-    running: watch::Sender<Option<Process>>,
+    network: Arc<FaultyNetwork>,
+    trace: SimTrace,
+    settings: NodeSettings,
+    running: watch::FifoWatchSender<Option<SimProcess>>,
     starts: AtomicU64,
     /// When a process here last resumed after a freeze.
     thawed: Mutex<Option<Instant>>,
@@ -81,33 +78,30 @@ pub(crate) struct Machine {
     life: Mutex<Option<Weak<dyn Disk>>>,
 }
 
-/// Returns the name of a machine on the network.
-pub(crate) fn host(machine: usize) -> String {
+pub(crate) fn host_name(machine: usize) -> String {
     format!("m{}", machine + 1)
 }
 
 /// Returns where the process on a machine listens.
-pub(crate) fn address(machine: usize) -> Address {
-    Address(format!("{}:7401", host(machine)))
+pub(crate) fn peer_address(machine: usize) -> PeerAddress {
+    PeerAddress(format!("{}:7401", host_name(machine)))
 }
 
-/// Returns the machine that a node runs on.
-pub(crate) fn machine_of(node: NodeId) -> usize {
+pub(crate) fn machine_of_node(node: NodeId) -> usize {
     node.0 as usize - 1
 }
 
-/// Returns the node that runs on a machine.
-pub(crate) fn node_on(machine: usize) -> NodeId {
+pub(crate) fn node_on_machine(machine: usize) -> NodeId {
     NodeId(u32::try_from(machine + 1).expect("there are few machines"))
 }
 
-impl Machine {
+impl SimMachine {
     pub(crate) fn new(
         (index, count): (usize, usize),
         seed: u64,
-        network: &Arc<Network>,
-        trace: &Trace,
-        settings: &Settings,
+        network: &Arc<FaultyNetwork>,
+        trace: &SimTrace,
+        settings: &NodeSettings,
     ) -> Self {
         let disk = SimDisk::new(seed);
         let sync_latency = Duration::from_millis(seed % SYNC_MS_MAX);
@@ -121,7 +115,7 @@ impl Machine {
             network: Arc::clone(network),
             trace: trace.clone(),
             settings: settings.clone(),
-            running: watch::Sender::default(),
+            running: watch::FifoWatchSender::default(),
             starts: AtomicU64::new(0),
             thawed: Mutex::default(),
             life: Mutex::default(),
@@ -129,7 +123,7 @@ impl Machine {
     }
 
     /// Returns the process, if one runs.
-    pub(crate) fn process(&self) -> Option<Process> {
+    pub(crate) fn process(&self) -> Option<SimProcess> {
         self.running.borrow().clone()
     }
 
@@ -138,28 +132,28 @@ impl Machine {
     }
 
     /// Resolves when the process of this number has ended.
-    pub(crate) async fn gone(&self, number: u64) {
+    pub(crate) async fn wait_for_exit(&self, number: u64) {
         let mut running = self.running.subscribe();
-        let gone = |process: &Option<Process>| !matches!(process, Some(it) if it.number == number);
+        let gone = |process: &Option<SimProcess>| !matches!(process, Some(it) if it.number == number);
         drop(running.wait_for(gone).await);
     }
 
     /// Wraps a seam so that all its calls are traced.
-    fn seen<T>(&self, inner: T) -> Seen<T> {
-        Seen { inner, machine: self.index, trace: self.trace.clone() }
+    fn traced<T>(&self, inner: T) -> TracedIo<T> {
+        TracedIo { inner, machine: self.index, trace: self.trace.clone() }
     }
 
     /// Starts a process. If it does not come up, nothing of it is left.
     pub(crate) async fn start(&self) -> Result<(), String> {
-        let disk: Arc<dyn Disk> = Arc::new(self.seen(self.disk.clone()));
-        *locked(&self.life) = Some(Arc::downgrade(&disk));
-        let freezer = Freezer::default();
+        let disk: Arc<dyn Disk> = Arc::new(self.traced(self.disk.clone()));
+        *lock_ignoring_poison(&self.life) = Some(Arc::downgrade(&disk));
+        let freezer = ProcessFreezer::default();
         let started = freezer.clone().run(self.launch(disk)).await;
         match started {
             Ok(node) => {
                 let number = self.starts.fetch_add(1, Ordering::Relaxed);
                 let (since, machine) = (Instant::now(), self.index);
-                let process = Process { node, freezer, since, number, machine };
+                let process = SimProcess { node, freezer, since, number, machine };
                 self.running.send_replace(Some(process));
                 Ok(())
             }
@@ -169,19 +163,19 @@ impl Machine {
 
     async fn launch(&self, disk: Arc<dyn Disk>) -> Result<Node, String> {
         let data = PathBuf::from("/data");
-        let snapshots = snapshots(&disk, &data)?;
-        let seams = Seams {
-            threads: Threads::default(),
+        let snapshots = open_snapshots(&disk, &data)?;
+        let seams = NodeIo {
+            threads: RuntimeThreads::default(),
             clock: Arc::<SimClock>::clone(&self.clock),
             disk,
-            net: Arc::new(self.seen(self.network.seen_from(self.index))),
+            net: Arc::new(self.traced(self.network.net_for_machine(self.index))),
             snapshots: Arc::new(snapshots),
         };
         let config = NodeConfig {
             data,
-            peer_listen: address(self.index),
-            peer_advertise: address(self.index),
-            http_advertise: format!("http://{}:7301", host(self.index)),
+            peer_listen: peer_address(self.index),
+            peer_advertise: peer_address(self.index),
+            http_advertise: format!("http://{}:7301", host_name(self.index)),
             seeds: Vec::new(),
             zone: None,
             token: Default::default(),
@@ -191,36 +185,34 @@ impl Machine {
     }
 
     /// Takes the disk, the network and the clients away from the process, at one instant.
-    pub(crate) fn sever(&self) -> Option<Node> {
+    pub(crate) fn cut_off_process(&self) -> Option<Node> {
         self.disk.die_after(0);
         self.isolate();
-        self.network.reset(self.index);
+        self.network.disconnect_machine(self.index);
         self.thaw();
         self.running.send_replace(None).map(|process| process.node)
     }
 
-    /// Ends what [`Machine::sever`] left of the process, and gives the disk to the next one.
-    ///
-    /// A process that cannot reach anything any more is told to halt; that it really ends is part
-    /// of what is tested.
-    pub(crate) async fn bury(&self, node: Option<Node>, crash: Crash) -> Result<(), String> {
+    /// Ends what [`SimMachine::cut_off_process`] left of the process, and gives the disk to the next one. A process
+    /// that cannot reach anything any more is told to halt; that it really ends is part of what is tested.
+    pub(crate) async fn reap_process(&self, node: Option<Node>, crash: CrashDiskEffect) -> Result<(), String> {
         if let Some(node) = node {
             let halted = timeout(END_TIMEOUT, node.halt()).await;
-            halted.map_err(|_late| format!("{} did not halt", host(self.index)))?;
+            halted.map_err(|_late| format!("{} did not halt", host_name(self.index)))?;
         }
-        self.wait_for_end().await?;
-        self.network.reset(self.index);
-        self.rejoin();
+        self.wait_for_teardown().await?;
+        self.network.disconnect_machine(self.index);
+        self.end_isolation();
         match crash {
-            Crash::Kill => self.disk.kill(),
-            Crash::PowerCut => self.disk.power_cut(),
+            CrashDiskEffect::Kill => self.disk.kill_process(),
+            CrashDiskEffect::PowerCut => self.disk.power_cut(),
         }
         Ok(())
     }
 
-    pub(crate) async fn crash(&self, crash: Crash) -> Result<(), String> {
-        let node = self.sever();
-        self.bury(node, crash).await
+    pub(crate) async fn crash(&self, crash: CrashDiskEffect) -> Result<(), String> {
+        let node = self.cut_off_process();
+        self.reap_process(node, crash).await
     }
 
     /// Stops the process gracefully.
@@ -232,16 +224,16 @@ impl Machine {
         self.running.send_replace(None);
         drop(node);
         if late {
-            return Err(format!("{} did not stop", host(self.index)));
+            return Err(format!("{} did not stop", host_name(self.index)));
         }
-        self.wait_for_end().await?;
-        self.disk.kill();
+        self.wait_for_teardown().await?;
+        self.disk.kill_process();
         Ok(())
     }
 
     /// Ends the process and wipes the disk, as for reuse of the machine.
     pub(crate) async fn wipe(&self) -> Result<(), String> {
-        self.crash(Crash::Kill).await?;
+        self.crash(CrashDiskEffect::Kill).await?;
         self.disk.remove_dir_all(Path::new("/data")).map_err(|error| error.to_string())
     }
 
@@ -256,7 +248,7 @@ impl Machine {
     pub(crate) fn thaw(&self) {
         if let Some(process) = self.process().filter(|process| process.freezer.is_frozen()) {
             process.freezer.thaw();
-            *locked(&self.thawed) = Some(Instant::now());
+            *lock_ignoring_poison(&self.thawed) = Some(Instant::now());
         }
     }
 
@@ -265,55 +257,54 @@ impl Machine {
     }
 
     /// Returns since when no process here has been frozen, if none is: an inner `None` means always.
-    pub(crate) fn moving_since(&self) -> Option<Option<Instant>> {
-        (!self.is_frozen()).then(|| *locked(&self.thawed))
+    pub(crate) fn unfrozen_since(&self) -> Option<Option<Instant>> {
+        (!self.is_frozen()).then(|| *lock_ignoring_poison(&self.thawed))
     }
 
-    /// Returns how many snapshots the disk holds.
-    pub(crate) fn snapshots(&self) -> usize {
+    pub(crate) fn snapshot_count(&self) -> usize {
         let list = |directory: &Path| self.disk.list(directory).unwrap_or_default();
         list(Path::new("/data/snapshots")).iter().map(|group| list(group).len()).sum()
     }
 
     /// Returns why the process stopped itself, if it did.
-    pub(crate) fn failed(&self) -> Option<String> {
-        self.node()?.failed().now_or_never()
+    pub(crate) fn failure_reason(&self) -> Option<String> {
+        self.node()?.wait_for_failure().now_or_never()
     }
 
     /// Waits until nothing of the last process is left: no task, no handle, no lock.
-    async fn wait_for_end(&self) -> Result<(), String> {
+    async fn wait_for_teardown(&self) -> Result<(), String> {
         let ended = timeout(END_TIMEOUT, async {
-            while locked(&self.life).as_ref().is_some_and(|life| 0 < life.strong_count()) {
+            while lock_ignoring_poison(&self.life).as_ref().is_some_and(|life| 0 < life.strong_count()) {
                 sleep(Duration::from_millis(1)).await;
             }
         });
-        ended.await.map_err(|_late| format!("{} left something running", host(self.index)))
+        ended.await.map_err(|_late| format!("{} left something running", host_name(self.index)))
     }
 
-    fn others(&self) -> impl Iterator<Item = usize> {
+    fn other_machines(&self) -> impl Iterator<Item = usize> {
         let me = self.index;
         (0..self.count).filter(move |&other| other != me)
     }
 
     fn isolate(&self) {
-        for other in self.others() {
-            self.network.cut(self.index, other);
-            self.network.cut(other, self.index);
+        for other in self.other_machines() {
+            self.network.cut_link(self.index, other);
+            self.network.cut_link(other, self.index);
         }
     }
 
-    fn rejoin(&self) {
-        for other in self.others() {
-            self.network.heal(self.index, other);
-            self.network.heal(other, self.index);
+    fn end_isolation(&self) {
+        for other in self.other_machines() {
+            self.network.heal_link(self.index, other);
+            self.network.heal_link(other, self.index);
         }
     }
 }
 
-fn snapshots(disk: &Arc<dyn Disk>, data: &Path) -> Result<PlainSnapshots, String> {
+fn open_snapshots(disk: &Arc<dyn Disk>, data: &Path) -> Result<PlainSnapshotStore, String> {
     let failed = |error: std::io::Error| format!("the snapshots cannot be opened: {error}");
     disk.create_dir_all(data).map_err(failed)?;
-    PlainSnapshots::open(Arc::clone(disk), &data.join("snapshots")).map_err(failed)
+    PlainSnapshotStore::open(Arc::clone(disk), &data.join("snapshots")).map_err(failed)
 }
 
 /// How long two processes must be connected to have exchanged the time: a redial, a handshake, an exchange.
@@ -323,7 +314,7 @@ const MARGIN_MS: u64 = 300;
 
 /// Tracks which processes have the log time of one shard.
 #[derive(Debug)]
-pub(crate) struct Timekeeping {
+pub(crate) struct LogTimeTracker {
     /// The machines that keep the shard.
     members: Vec<usize>,
     /// The processes that have its time: machine, number of the start.
@@ -333,27 +324,23 @@ pub(crate) struct Timekeeping {
     stretches: Vec<(u64, u64)>,
 }
 
-impl Timekeeping {
+impl LogTimeTracker {
     /// Returns what is known of a shard that is new at this time.
     pub(crate) fn new(members: Vec<usize>, now_ms: u64) -> Self {
         let (having, stretches) = (BTreeMap::new(), Vec::new());
         Self { members, having, broken_since: Some(now_ms), stretches }
     }
 
-    /// Returns how many machines keep the shard.
-    pub(crate) fn members(&self) -> usize {
+    pub(crate) fn member_count(&self) -> usize {
         self.members.len()
     }
 
-    /// Samples the cluster at this time.
-    pub(crate) fn look(&mut self, now_ms: u64, machines: &[Machine], network: &Network) {
+    pub(crate) fn sample(&mut self, now_ms: u64, machines: &[SimMachine], network: &FaultyNetwork) {
         let number = |&machine: &usize| Some((machine, machines[machine].process()?.number));
         let numbers: BTreeMap<_, _> = self.members.iter().filter_map(number).collect();
-        let in_touch =
-            |one: usize, other: usize| in_touch(&machines[one], &machines[other], network);
-        self.spread(&numbers, in_touch);
-        let pairs =
-            self.members.iter().flat_map(|one| self.members.iter().map(move |it| (one, it)));
+        let in_touch = |one: usize, other: usize| are_stably_connected(&machines[one], &machines[other], network);
+        self.propagate(&numbers, in_touch);
+        let pairs = self.members.iter().flat_map(|one| self.members.iter().map(move |it| (one, it)));
         let whole = pairs.filter(|(one, other)| one < other).all(|(one, it)| in_touch(*one, *it));
         match self.broken_since {
             Some(since) if whole => {
@@ -367,7 +354,7 @@ impl Timekeeping {
     }
 
     /// Processes that ended lose the time; those connected to one that has it get it.
-    fn spread(&mut self, numbers: &BTreeMap<usize, u64>, in_touch: impl Fn(usize, usize) -> bool) {
+    fn propagate(&mut self, numbers: &BTreeMap<usize, u64>, in_touch: impl Fn(usize, usize) -> bool) {
         self.having.retain(|machine, number| numbers.get(machine) == Some(number));
         for (&one, &number) in numbers {
             if self.having.keys().any(|&other| other != one && in_touch(one, other)) {
@@ -377,17 +364,17 @@ impl Timekeeping {
     }
 
     /// Returns the intervals, in milliseconds, in which TTLs are not guaranteed.
-    pub(crate) fn stretches(&self, now_ms: u64) -> Vec<(u64, u64)> {
+    pub(crate) fn unguaranteed_intervals(&self, now_ms: u64) -> Vec<(u64, u64)> {
         let open = self.broken_since.map(|since| (since.saturating_sub(MARGIN_MS), now_ms));
         self.stretches.iter().copied().chain(open).collect()
     }
 }
 
 /// Returns whether two processes have been connected long enough.
-fn in_touch(one: &Machine, other: &Machine, network: &Network) -> bool {
+fn are_stably_connected(one: &SimMachine, other: &SimMachine, network: &FaultyNetwork) -> bool {
     let (Some(this), Some(that)) = (one.process(), other.process()) else { return false };
-    let Some(linked) = network.linked_since(one.index, other.index) else { return false };
-    let (Some(one), Some(other)) = (one.moving_since(), other.moving_since()) else { return false };
+    let Some(linked) = network.connected_since(one.index, other.index) else { return false };
+    let (Some(one), Some(other)) = (one.unfrozen_since(), other.unfrozen_since()) else { return false };
     let since = [Some(that.since), linked, one, other].into_iter().flatten();
     let since = since.fold(this.since, Instant::max);
     HEARD_AFTER <= Instant::now().duration_since(since)
@@ -395,13 +382,13 @@ fn in_touch(one: &Machine, other: &Machine, network: &Network) -> bool {
 
 /// The network, and what the schedule has done to it.
 #[derive(Debug)]
-pub(crate) struct Network {
-    fabric: Fabric,
-    links: Mutex<Links>,
+pub(crate) struct FaultyNetwork {
+    fabric: SimNetwork,
+    links: Mutex<NetworkLinkFaults>,
 }
 
 #[derive(Debug, Default)]
-struct Links {
+struct NetworkLinkFaults {
     /// How often each direction is cut: by the schedule, by a crash of either end.
     cuts: BTreeMap<(usize, usize), u32>,
     /// When each direction was last healed.
@@ -410,68 +397,67 @@ struct Links {
     slow: BTreeSet<(usize, usize)>,
 }
 
-impl Network {
+impl FaultyNetwork {
     /// Returns a network that is fast, usual or slow.
     pub(crate) fn new(random: &mut impl Rng) -> Self {
-        let fabric = Fabric::new(random.random());
+        let fabric = SimNetwork::new(random.random());
         let latency_max_ms = [1, 3, 30][random.random_range(0..3)];
         fabric.set_latency(Duration::ZERO, Duration::from_millis(latency_max_ms));
-        let links = Links::default();
+        let links = NetworkLinkFaults::default();
         Self { fabric, links: Mutex::new(links) }
     }
 
-    fn links(&self) -> MutexGuard<'_, Links> {
-        locked(&self.links)
+    fn lock_links(&self) -> MutexGuard<'_, NetworkLinkFaults> {
+        lock_ignoring_poison(&self.links)
     }
 
-    pub(crate) fn seen_from(&self, machine: usize) -> SimNet {
-        self.fabric.host(&host(machine))
+    pub(crate) fn net_for_machine(&self, machine: usize) -> SimHostNetwork {
+        self.fabric.host_network(&host_name(machine))
     }
 
     /// Breaks all connections of a machine and forgets that it listens.
-    pub(crate) fn reset(&self, machine: usize) {
-        self.fabric.crash(&host(machine));
+    pub(crate) fn disconnect_machine(&self, machine: usize) {
+        self.fabric.crash_host(&host_name(machine));
     }
 
     /// Cuts one direction. Cuts add up.
-    pub(crate) fn cut(&self, from: usize, to: usize) {
-        *self.links().cuts.entry((from, to)).or_default() += 1;
-        self.fabric.cut(&host(from), &host(to));
+    pub(crate) fn cut_link(&self, from: usize, to: usize) {
+        *self.lock_links().cuts.entry((from, to)).or_default() += 1;
+        self.fabric.cut_link(&host_name(from), &host_name(to));
     }
 
     /// Breaks the connections between two machines. They may connect again.
     pub(crate) fn break_connections(&self, one: usize, other: usize) {
-        self.fabric.reset(&host(one), &host(other));
+        self.fabric.reset_between(&host_name(one), &host_name(other));
     }
 
     /// Adds latency in one direction.
-    pub(crate) fn slow(&self, from: usize, to: usize, delay: Duration) {
-        self.links().slow.insert((from, to));
-        self.fabric.slow(&host(from), &host(to), delay);
+    pub(crate) fn add_latency(&self, from: usize, to: usize, delay: Duration) {
+        self.lock_links().slow.insert((from, to));
+        self.fabric.set_link_delay(&host_name(from), &host_name(to), delay);
     }
 
-    /// Removes all added latency.
-    pub(crate) fn quicken(&self) {
-        for (from, to) in std::mem::take(&mut self.links().slow) {
-            self.fabric.slow(&host(from), &host(to), Duration::ZERO);
+    pub(crate) fn clear_latency(&self) {
+        for (from, to) in std::mem::take(&mut self.lock_links().slow) {
+            self.fabric.set_link_delay(&host_name(from), &host_name(to), Duration::ZERO);
         }
     }
 
     /// Undoes one cut of one direction.
-    pub(crate) fn heal(&self, from: usize, to: usize) {
-        let mut links = self.links();
+    pub(crate) fn heal_link(&self, from: usize, to: usize) {
+        let mut links = self.lock_links();
         let cuts = links.cuts.get_mut(&(from, to)).expect("only what was cut is healed");
         *cuts -= 1;
         if *cuts == 0 {
             links.cuts.remove(&(from, to));
             links.healed.insert((from, to), Instant::now());
-            self.fabric.heal(&host(from), &host(to));
+            self.fabric.heal_link(&host_name(from), &host_name(to));
         }
     }
 
     /// Returns since when two machines can talk, if they can: an inner `None` means from the start.
-    pub(crate) fn linked_since(&self, one: usize, other: usize) -> Option<Option<Instant>> {
-        let links = self.links();
+    pub(crate) fn connected_since(&self, one: usize, other: usize) -> Option<Option<Instant>> {
+        let links = self.lock_links();
         let both = [(one, other), (other, one)];
         if both.iter().any(|link| links.cuts.contains_key(link)) {
             return None;

@@ -1,5 +1,5 @@
 //! Clusters of three or five nodes and up to six shards beside the meta shard, each in one process
-//! on the simulated seams (D13).
+//! on the simulated seams (decision 6).
 //!
 //! ```text
 //!   clients, probes ----> Node ----> Node <---- founding, faults: crashes, power cuts, cut and
@@ -50,10 +50,10 @@ use steadfast_raft::sys::runtime;
 use tokio::runtime::Runtime;
 use tokio::time::sleep;
 
-use self::cluster::Cluster;
-use self::faults::Faults;
-use self::history::Record;
-use self::trace::Traced;
+use self::cluster::SimCluster;
+use self::faults::FaultInjector;
+use self::history::HistoryRecord;
+use self::trace::FinishedTrace;
 
 /// How many seeds run by default, besides the one that is run twice.
 const SEEDS: u64 = 2;
@@ -68,14 +68,13 @@ const CALM_EVERY: u64 = 2;
 /// How many problems of a seed are printed.
 const PROBLEMS_SHOWN: usize = 10;
 
-/// The result of a run.
-struct Run {
+struct SimRunResult {
     notes: Vec<String>,
-    records: Vec<Record>,
+    records: Vec<HistoryRecord>,
     problems: Vec<String>,
     /// Snapshots on all disks at the end.
     snapshots: usize,
-    traced: Traced,
+    traced: FinishedTrace,
 }
 
 thread_local! {
@@ -84,12 +83,12 @@ thread_local! {
 }
 
 /// Locks what one thread uses, or a few for a moment.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Records panics wherever they are caught: a node's task that panics ends silently. Shows the nodes' logs on request.
-fn prepare() {
+fn install_panic_hook() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let before = std::panic::take_hook();
@@ -103,57 +102,61 @@ fn prepare() {
     });
 }
 
-fn runtime() -> Runtime {
+fn build_runtime() -> Runtime {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_time().start_paused(true).build().expect("a runtime without I/O")
 }
 
 /// Runs a seed, and `keeps` the lines of its trace.
-fn run(seed: u64, keeps: bool) -> Run {
-    prepare();
+fn run_seed(seed: u64, keeps: bool) -> SimRunResult {
+    install_panic_hook();
     PANICS.with_borrow_mut(Vec::clear);
-    let runtime = runtime();
+    let runtime = build_runtime();
     let mut run = runtime.block_on(runtime::with_seed(seed, simulate(seed, keeps)));
     drop(runtime);
     run.problems.extend(PANICS.with_borrow_mut(std::mem::take));
     run
 }
 
-async fn simulate(seed: u64, keeps: bool) -> Run {
-    let cluster = Arc::new(Cluster::new(seed, keeps, 0));
-    Box::pin(membership::found(seed, &cluster)).await;
+async fn simulate(seed: u64, keeps: bool) -> SimRunResult {
+    let cluster = Arc::new(SimCluster::new(seed, keeps, 0));
+    Box::pin(membership::bootstrap_cluster(seed, &cluster)).await;
     cluster.set_eviction().await;
-    let watch = runtime::spawn(Arc::clone(&cluster).watch());
+    let watch = runtime::spawn(Arc::clone(&cluster).poll_forever());
     let clients = cluster.start_clients();
     sleep(CALM).await;
-    Box::pin(Faults::new(seed, &cluster).run(FAULTS)).await;
-    cluster.recover().await;
+    Box::pin(FaultInjector::new(seed, &cluster).run(FAULTS)).await;
+    cluster.check_all_keys_served().await;
     if seed.is_multiple_of(CALM_EVERY) {
-        cluster.calm_down().await;
+        cluster.check_leadership_settles().await;
     }
     let records = cluster.finish(clients).await;
     watch.abort();
-    let mut problems = cluster.problems();
-    problems.extend(checks::check(&records, &cluster.timeless(), &cluster.keys, cluster.evicts));
-    problems.extend(cluster.bank.check());
-    if answers(&records) < ANSWERS_MIN {
+    let mut problems = cluster.violations();
+    problems.extend(checks::check_history(
+        &records,
+        &cluster.ttl_unguaranteed_intervals(),
+        &cluster.keys,
+        cluster.evicts,
+    ));
+    problems.extend(cluster.bank.find_violations());
+    if count_replies(&records) < ANSWERS_MIN {
         problems.push("hardly anything was answered".into());
     }
-    let (notes, snapshots, traced) = (cluster.notes(), cluster.snapshots(), cluster.traced());
-    Run { notes, records, problems, snapshots, traced }
+    let (notes, snapshots, traced) = (cluster.notes(), cluster.snapshot_count(), cluster.finish_trace());
+    SimRunResult { notes, records, problems, snapshots, traced }
 }
 
-fn answers(records: &[Record]) -> usize {
-    records.iter().filter(|record| record.outcome.at().is_some()).count()
+fn count_replies(records: &[HistoryRecord]) -> usize {
+    records.iter().filter(|record| record.outcome.position().is_some()).count()
 }
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("the variable is a number"))
 }
 
-/// Returns the seeds that the environment asks for.
-fn seeds() -> Vec<u64> {
-    let (first, count) = (number("SIM_FIRST"), number("SIM_SEEDS"));
+fn seeds_from_env() -> Vec<u64> {
+    let (first, count) = (env_number("SIM_FIRST"), env_number("SIM_SEEDS"));
     if (first, count) == (None, None) {
         return (1..=SEEDS).collect();
     }
@@ -162,9 +165,9 @@ fn seeds() -> Vec<u64> {
 }
 
 #[expect(clippy::print_stderr, reason = "a failed seed is told to whoever runs the test")]
-fn report(seed: u64, run: &Run) {
-    let (asked, answered) = (run.records.len(), answers(&run.records));
-    let Traced { events, hash, .. } = run.traced;
+fn print_run_report(seed: u64, run: &SimRunResult) {
+    let (asked, answered) = (run.records.len(), count_replies(&run.records));
+    let FinishedTrace { events, hash, .. } = run.traced;
     let snapshots = run.snapshots;
     eprintln!(
         "seed {seed}: {answered} answers of {asked}, {snapshots} snapshots, {events} events, \
@@ -176,40 +179,39 @@ fn report(seed: u64, run: &Run) {
 }
 
 /// What is kept of a run once it has been reported.
-struct Ran {
+struct SimRunSummary {
     seed: u64,
     has_problems: bool,
     snapshots: usize,
     hash: u64,
 }
 
-/// Runs the seeds that nobody has taken yet.
-fn run_some(seeds: &Mutex<Vec<u64>>, is_alone: bool) -> Vec<Ran> {
-    let next = || locked(seeds).pop();
+fn run_remaining_seeds(seeds: &Mutex<Vec<u64>>, is_alone: bool) -> Vec<SimRunSummary> {
+    let next = || lock_ignoring_poison(seeds).pop();
     let traces = std::env::var_os("SIM_TRACE").map(PathBuf::from);
     let mut all = Vec::new();
     while let Some(seed) = next() {
-        let run = run(seed, traces.is_some());
+        let run = run_seed(seed, traces.is_some());
         let has_problems = !run.problems.is_empty();
         if is_alone || has_problems {
-            report(seed, &run);
+            print_run_report(seed, &run);
         }
         if let Some(directory) = &traces {
-            trace::save(directory, seed, &run.traced);
+            trace::save_trace(directory, seed, &run.traced);
         }
-        all.push(Ran { seed, has_problems, snapshots: run.snapshots, hash: run.traced.hash });
+        all.push(SimRunSummary { seed, has_problems, snapshots: run.snapshots, hash: run.traced.hash });
     }
     all
 }
 
 #[test]
-fn nothing_acknowledged_is_lost() {
-    let seeds = seeds();
+fn no_acknowledged_write_is_lost() {
+    let seeds = seeds_from_env();
     let is_alone = seeds.len() == 1;
     let seeds = Mutex::new(seeds);
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let runs: Vec<Ran> = std::thread::scope(|scope| {
-        let worker = || run_some(&seeds, is_alone);
+    let runs: Vec<SimRunSummary> = std::thread::scope(|scope| {
+        let worker = || run_remaining_seeds(&seeds, is_alone);
         let workers: Vec<_> = (0..threads).map(|_| scope.spawn(worker)).collect();
         let join = |worker: std::thread::ScopedJoinHandle<'_, _>| {
             worker.join().expect("a seed panicked; it is the last one told")

@@ -11,18 +11,18 @@ use std::time::Duration;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{LogPosition, ShardId};
-use steadfast_raft::cluster::membership::changes::ChangeRequest;
+use steadfast_raft::cluster::membership::changes::MembershipChangeRequest;
 use steadfast_raft::service::Node;
 use steadfast_raft::sys::runtime;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::cluster::Cluster;
-use super::machine::Crash;
+use super::cluster::SimCluster;
+use super::machine::CrashDiskEffect;
 use crate::client::KEYS;
 use crate::cluster::LOOK_INTERVAL;
-use crate::faults::Faults;
-use crate::machine::Machine;
-use crate::{CALM, PANICS, PROBLEMS_SHOWN, checks, number, prepare, runtime as paused};
+use crate::faults::FaultInjector;
+use crate::machine::SimMachine;
+use crate::{CALM, PANICS, PROBLEMS_SHOWN, build_runtime, checks, env_number, install_panic_hook};
 
 /// Spare machines that can join.
 const SPARES: usize = 3;
@@ -35,17 +35,16 @@ const REST_TIMEOUT: Duration = Duration::from_secs(180);
 /// How many seeds run by default.
 const SEEDS: u64 = 1;
 
-/// The result of a run.
-struct Run {
+struct MembershipRunResult {
     notes: Vec<String>,
     problems: Vec<String>,
     /// Changes of shards' members that were made.
     changes: u32,
 }
 
-async fn simulate(seed: u64) -> Run {
-    let cluster = Arc::new(Cluster::new(seed, false, SPARES));
-    Box::pin(found(seed, &cluster)).await;
+async fn simulate(seed: u64) -> MembershipRunResult {
+    let cluster = Arc::new(SimCluster::new(seed, false, SPARES));
+    Box::pin(bootstrap_cluster(seed, &cluster)).await;
     cluster.set_eviction().await;
     let watching = Arc::clone(&cluster);
     let watch = runtime::spawn(async move {
@@ -58,109 +57,109 @@ async fn simulate(seed: u64) -> Run {
     });
     let clients = cluster.start_clients();
     sleep(CALM).await;
-    Box::pin(Faults::new(seed, &cluster).run_with_operators(STEPS)).await;
-    Box::pin(come_to_rest(seed, &cluster)).await;
-    let changes = changes_made(&cluster);
+    Box::pin(FaultInjector::new(seed, &cluster).run_with_operators(STEPS)).await;
+    Box::pin(wait_for_quiescence(seed, &cluster)).await;
+    let changes = count_membership_changes(&cluster);
     cluster.stop_clients(clients).await;
-    read_all(&cluster).await;
+    read_all_keys(&cluster).await;
     watch.abort();
     for machine in cluster.machines.iter() {
-        cluster.expect(machine.stop().await);
+        cluster.report_if_error(machine.stop().await);
     }
-    let mut problems = cluster.problems();
+    let mut problems = cluster.violations();
     // Log time is only guaranteed to be continuous while the members stay.
     let always = (0..=cluster.shards).map(|shard| (shard, vec![(0, u64::MAX)])).collect();
-    problems.extend(checks::check(&cluster.history.take(), &always, &cluster.keys, cluster.evicts));
-    problems.extend(cluster.bank.check());
-    Run { notes: cluster.notes(), problems, changes }
+    problems.extend(checks::check_history(&cluster.history.take_records(), &always, &cluster.keys, cluster.evicts));
+    problems.extend(cluster.bank.find_violations());
+    MembershipRunResult { notes: cluster.notes(), problems, changes }
 }
 
 /// Returns the processes of nodes that are in the cluster.
-fn members(cluster: &Cluster) -> Vec<(&Machine, Node)> {
+fn member_nodes(cluster: &SimCluster) -> Vec<(&SimMachine, Node)> {
     let member = |machine| {
-        let node = Machine::node(machine)?;
+        let node = SimMachine::node(machine)?;
         node.status().member.is_some().then_some((machine, node))
     };
     cluster.machines.iter().filter_map(member).collect()
 }
 
 /// Waits until every operation has ended, nothing is left to move, and all replicas are equal.
-async fn come_to_rest(seed: u64, cluster: &Arc<Cluster>) {
+async fn wait_for_quiescence(seed: u64, cluster: &Arc<SimCluster>) {
     let begun = Instant::now();
-    let faults = Faults::new(seed, cluster);
+    let faults = FaultInjector::new(seed, cluster);
     let resting = timeout(REST_TIMEOUT, async {
         loop {
-            faults.renew_those_who_left().await;
-            let members = members(cluster);
+            faults.recycle_removed_machines().await;
+            let members = member_nodes(cluster);
             if let Some((_, node)) = members.first() {
                 for status in node.status().nodes {
-                    let undrain = ChangeRequest::Undrain { node: status.node };
+                    let undrain = MembershipChangeRequest::Undrain { node: status.node };
                     // Most are not drained.
-                    drop(node.begin(&undrain, "", None, Instant::now() + LOOK_INTERVAL).await);
+                    drop(node.begin_membership_change(&undrain, "", None, Instant::now() + LOOK_INTERVAL).await);
                 }
             }
-            let rests = |(_, node): &(&Machine, Node)| {
-                node.operations().iter().all(|it| it.record.ended.is_some())
-                    && node.changes_to_come().is_empty()
-                    && node.unready().is_none()
+            let rests = |(_, node): &(&SimMachine, Node)| {
+                node.membership_operations().iter().all(|it| it.record.ended.is_some())
+                    && node.pending_placement_changes().is_empty()
+                    && node.why_not_ready().is_none()
             };
-            if !members.is_empty() && members.iter().all(rests) && are_equal(cluster).await {
+            if !members.is_empty() && members.iter().all(rests) && are_replicas_equal(cluster).await {
                 return;
             }
             sleep(LOOK_INTERVAL).await;
         }
     });
     if resting.await.is_err() {
-        let say = |(machine, node): &(&Machine, Node)| {
-            let running = node.operations().into_iter().filter(|it| it.record.ended.is_none());
+        let say = |(machine, node): &(&SimMachine, Node)| {
+            let running = node.membership_operations().into_iter().filter(|it| it.record.ended.is_none());
             let running: Vec<_> = running.collect();
-            let (shards, unready) = (node.status().shards, node.unready());
+            let (shards, unready) = (node.status().shards, node.why_not_ready());
             format!("m{}: {unready:?} {running:#?} {shards:?}", machine.index + 1)
         };
-        let said: Vec<_> = members(cluster).iter().map(say).collect();
-        cluster.problem(format!("it does not come to rest: {}", said.join("\n")));
+        let said: Vec<_> = member_nodes(cluster).iter().map(say).collect();
+        cluster.report_violation(format!("it does not come to rest: {}", said.join("\n")));
     }
-    cluster.note(&format!("at rest after {} ms", begun.elapsed().as_millis()));
+    cluster.add_note(&format!("at rest after {} ms", begun.elapsed().as_millis()));
 }
 
 /// Whether all replicas of each shard have applied the same, and there are as many as there should be.
-async fn are_equal(cluster: &Cluster) -> bool {
+async fn are_replicas_equal(cluster: &SimCluster) -> bool {
     let mut replicas: BTreeMap<ShardId, Vec<LogPosition>> = BTreeMap::new();
     for machine in cluster.machines.iter() {
         for (shard, position) in cluster.compare_hashes(machine).await {
             replicas.entry(shard).or_default().push(position);
         }
     }
-    let nodes = members(cluster).len();
+    let nodes = member_nodes(cluster).len();
     replicas.iter().all(|(shard, positions)| {
         let wanted = if *shard == ShardId::META { nodes } else { 3 };
         positions.len() == wanted && positions.iter().all(|position| *position == positions[0])
     })
 }
 
-fn changes_made(cluster: &Cluster) -> u32 {
-    let members = members(cluster);
-    let operations = members.first().map(|(_, node)| node.operations()).unwrap_or_default();
+fn count_membership_changes(cluster: &SimCluster) -> u32 {
+    let members = member_nodes(cluster);
+    let operations = members.first().map(|(_, node)| node.membership_operations()).unwrap_or_default();
     operations.iter().map(|it| it.record.changes_made).sum()
 }
 
 /// Reads every key through every node of the cluster.
-async fn read_all(cluster: &Cluster) {
+async fn read_all_keys(cluster: &SimCluster) {
     let mut client = cluster.new_client();
-    for (machine, _) in members(cluster) {
+    for (machine, _) in member_nodes(cluster) {
         for key in 0..KEYS {
-            if !cluster.read(&mut client, machine, key).await {
+            if !cluster.try_read_key(&mut client, machine, key).await {
                 let m = machine.index + 1;
-                cluster.problem(format!("m{m} cannot read key {key} with all well"));
+                cluster.report_violation(format!("m{m} cannot read key {key} with all well"));
             }
         }
     }
 }
 
-fn run(seed: u64) -> Run {
-    prepare();
+fn run_seed(seed: u64) -> MembershipRunResult {
+    install_panic_hook();
     PANICS.with_borrow_mut(Vec::clear);
-    let runtime = paused();
+    let runtime = build_runtime();
     let mut run = runtime.block_on(runtime::with_seed(seed, simulate(seed)));
     drop(runtime);
     run.problems.extend(PANICS.with_borrow_mut(std::mem::take));
@@ -168,13 +167,13 @@ fn run(seed: u64) -> Run {
 }
 
 #[test]
-fn nodes_come_and_go_and_nothing_acknowledged_is_lost() {
-    let (first, count) = (number("SIM_FIRST"), number("SIM_SEEDS"));
+fn membership_changes_lose_no_acknowledged_write() {
+    let (first, count) = (env_number("SIM_FIRST"), env_number("SIM_SEEDS"));
     let first = first.unwrap_or(1);
-    let count = count.unwrap_or(if number("SIM_FIRST").is_some() { 1 } else { SEEDS });
+    let count = count.unwrap_or(if env_number("SIM_FIRST").is_some() { 1 } else { SEEDS });
     let (mut changes, mut failed) = (0, Vec::new());
     for seed in first..first + count {
-        let run = run(seed);
+        let run = run_seed(seed);
         changes += run.changes;
         if !run.problems.is_empty() || count == 1 {
             eprintln!("seed {seed}: {} changes; SIM_FIRST={seed} repeats it", run.changes);
@@ -203,36 +202,36 @@ const CHANGES_MAX: u64 = 80;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts all machines and bootstraps the cluster.
-pub(crate) async fn found(seed: u64, cluster: &Arc<Cluster>) {
+pub(crate) async fn bootstrap_cluster(seed: u64, cluster: &Arc<SimCluster>) {
     let mut random = Xoshiro256PlusPlus::seed_from_u64(seed ^ (0xf0d << 32));
     for machine in cluster.machines.iter() {
-        cluster.expect(machine.start().await);
+        cluster.report_if_error(machine.start().await);
     }
     for _ in 0..random.random_range(0..=DISTURBED_MAX) {
-        disturb(cluster, &mut random).await;
+        crash_during_bootstrap(cluster, &mut random).await;
     }
     let begun = Instant::now();
     loop {
         // Bootstrap can only be resumed on the node where it began.
         let mut errors = Vec::new();
         for machine in cluster.machines.iter() {
-            match cluster.init(machine, PATIENCE).await {
+            match cluster.bootstrap_via(machine, PATIENCE).await {
                 Ok(()) => {
-                    cluster.note(&format!("founded after {} ms", begun.elapsed().as_millis()));
+                    cluster.add_note(&format!("founded after {} ms", begun.elapsed().as_millis()));
                     return;
                 }
                 Err(why) => errors.push(why),
             }
         }
         if INIT_TIMEOUT < begun.elapsed() {
-            return cluster.problem(format!("the cluster was not founded: {errors:?}"));
+            return cluster.report_violation(format!("the cluster was not founded: {errors:?}"));
         }
         sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Makes some processes die at a disk change, while one of them bootstraps the cluster.
-async fn disturb(cluster: &Cluster, random: &mut Xoshiro256PlusPlus) {
+async fn crash_during_bootstrap(cluster: &SimCluster, random: &mut Xoshiro256PlusPlus) {
     let count = cluster.machines.len();
     let founder = if random.random_bool(0.8) { 0 } else { random.random_range(0..count) };
     let mut victims = Vec::new();
@@ -243,12 +242,12 @@ async fn disturb(cluster: &Cluster, random: &mut Xoshiro256PlusPlus) {
         machine.disk.die_after(random.random_range(0..CHANGES_MAX));
         victims.push(machine);
     }
-    let answer = cluster.init(&cluster.machines[founder], PATIENCE).await;
-    cluster.note(&format!("m{} founds, {} to die: {answer:?}", founder + 1, victims.len()));
+    let response = cluster.bootstrap_via(&cluster.machines[founder], PATIENCE).await;
+    cluster.add_note(&format!("m{} founds, {} to die: {response:?}", founder + 1, victims.len()));
     for machine in victims {
-        let crash = if random.random_bool(0.5) { Crash::Kill } else { Crash::PowerCut };
-        cluster.note(&format!("{crash:?} m{}", machine.index + 1));
-        cluster.expect(machine.crash(crash).await);
-        cluster.expect(machine.start().await);
+        let crash = if random.random_bool(0.5) { CrashDiskEffect::Kill } else { CrashDiskEffect::PowerCut };
+        cluster.add_note(&format!("{crash:?} m{}", machine.index + 1));
+        cluster.report_if_error(machine.crash(crash).await);
+        cluster.report_if_error(machine.start().await);
     }
 }

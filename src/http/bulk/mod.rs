@@ -19,10 +19,10 @@ use axum::extract::Request;
 use axum::http::HeaderName;
 use steadfast_cli::api::header;
 
-pub(super) use self::export::export;
-use super::app::{App, Caller};
+pub(super) use self::export::stream_export;
+use super::app::{HttpApp, HttpCaller};
 use super::problem;
-use super::response::Handled;
+use super::response::HttpHandlerResult;
 
 mod export;
 mod import;
@@ -30,13 +30,12 @@ mod large;
 
 const IMPORT_LINES: HeaderName = HeaderName::from_static(header::IMPORT_LINES);
 
-/// Answers an import.
-pub(super) async fn import(app: &App, caller: &Caller, request: Request) -> Handled {
+pub(super) async fn handle_import(app: &HttpApp, caller: &HttpCaller, request: Request) -> HttpHandlerResult {
     let windows = Arc::clone(&app.capacity.import_windows);
     let _running = app.node.begin_import();
-    let imported = import::import(&app.node, caller.stopping.clone(), windows, request).await;
+    let imported = import::run_import(&app.node, caller.stopping.clone(), windows, request).await;
     Ok(imported.unwrap_or_else(|stopped| {
-        let mut response = problem::response(&stopped.problem);
+        let mut response = problem::problem_response(&stopped.problem);
         response.headers_mut().insert(IMPORT_LINES, stopped.lines.into());
         response
     }))

@@ -15,63 +15,58 @@ use axum::http::header::LOCATION;
 use axum::http::{HeaderValue, StatusCode, Uri};
 use axum::response::Response;
 use steadfast_cli::api::membership::{
-    Already, Blocked, JoinRequest, Kind, OPERATIONS_PATH, Operation, Operations, Plan,
-    PlannedChange, REASON_BYTES_MAX, State, Unsafe,
+    Already, Blocked, JoinRequest, Kind, OPERATIONS_PATH, Operation, Operations, Plan, PlannedChange, REASON_BYTES_MAX,
+    State, Unsafe,
 };
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
-use steadfast_codec::types::{Epoch, NodeId, OperationId};
-use steadfast_raft::cluster::membership::changes::{self, ChangeError, ChangeRequest};
-use steadfast_raft::cluster::membership::progress::Progress;
+use steadfast_codec::types::{MapEpoch, NodeId, OperationId};
+use steadfast_raft::cluster::membership::changes::{self, MembershipChangeError, MembershipChangeRequest};
+use steadfast_raft::cluster::membership::progress::MembershipOperationProgress;
 use steadfast_raft::cluster::placement::plan;
 use steadfast_raft::service::Node;
-use steadfast_raft::sys::net::Address;
-use steadfast_state::entry::membership::Request as Requested;
+use steadfast_raft::sys::net::PeerAddress;
+use steadfast_state::entry::membership::MembershipRequest as Requested;
 use tokio::time::Instant;
 
 use super::init;
-use crate::http::app::{App, Caller};
-use crate::http::problem::{ErrorCode, extended, no_cluster};
-use crate::http::query::{Name, Query};
-use crate::http::response::{Handled, json};
+use crate::http::app::{HttpApp, HttpCaller};
+use crate::http::problem::{ErrorCode, extended_problem_response, no_cluster};
+use crate::http::query::{QueryParam, QueryParams};
+use crate::http::response::{HttpHandlerResult, json_response};
 use crate::http::{auth, body};
 
 /// Longest body: an address, a number and their names.
 const BODY_BYTES_MAX: usize = 4 << 10;
 
-const JOIN_EXAMPLE: &str =
-    "send {\"peer\": \"d:7401\"} as application/json; add \"replaces\": 2 to replace node 2";
+const JOIN_EXAMPLE: &str = "send {\"peer\": \"d:7401\"} as application/json; add \"replaces\": 2 to replace node 2";
 const EMPTY_EXAMPLE: &str = "send no body, or {} as application/json";
 
-/// Options common to all membership changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct ChangeOptions {
+struct MembershipOptions {
     /// Only return the plan.
     dry_run: bool,
     /// The version of the plan that the operator has seen.
-    planned: Option<Epoch>,
-    /// The requester and reason: see [`requester`].
-    by: String,
+    plan_version: Option<MapEpoch>,
+    /// The requester and reason: see [`format_requester`].
+    requested_by: String,
     deadline: Instant,
 }
 
-/// Lists recent operations.
-pub(in crate::http) fn operations(app: &App) -> Handled {
+pub(in crate::http) fn handle_list_operations(app: &HttpApp) -> HttpHandlerResult {
     require_member(&app.node)?;
-    let operations = app.node.operations().iter().map(of_operation).collect();
-    Ok(json(StatusCode::OK, &Operations { operations }))
+    let operations = app.node.membership_operations().iter().map(operation_to_wire).collect();
+    Ok(json_response(StatusCode::OK, &Operations { operations }))
 }
 
-/// Shows how far an operation has come.
-pub(in crate::http) fn operation(app: &App, _: &Caller, request: &Request) -> Handled {
-    Query::parse(request.uri(), &[])?;
+pub(in crate::http) fn handle_get_operation(app: &HttpApp, _: &HttpCaller, request: &Request) -> HttpHandlerResult {
+    QueryParams::parse(request.uri(), &[])?;
     require_member(&app.node)?;
     let id = request.uri().path().rsplit('/').next().unwrap_or_default();
-    let known = number(id).and_then(|id| app.node.progress(OperationId(id)));
-    let known = known.ok_or_else(|| {
-        ErrorCode::NoSuchOperation.with_detail(format!("this node knows of no operation {id}"))
-    })?;
-    Ok(json(StatusCode::OK, &of_operation(&known)))
+    let known = parse_digits(id).and_then(|id| app.node.operation_progress(OperationId(id)));
+    let known =
+        known.ok_or_else(|| ErrorCode::NoSuchOperation.with_detail(format!("this node knows of no operation {id}")))?;
+    Ok(json_response(StatusCode::OK, &operation_to_wire(&known)))
 }
 
 /// Fails on a node outside any cluster, so that the client tries the next one.
@@ -80,101 +75,99 @@ fn require_member(node: &Node) -> Result<(), Box<Problem>> {
 }
 
 /// Adds a node, optionally replacing another.
-pub(in crate::http) async fn add_node(app: &App, caller: &Caller, request: Request) -> Handled {
+pub(in crate::http) async fn add_node(app: &HttpApp, caller: &HttpCaller, request: Request) -> HttpHandlerResult {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;
-    body::check_json(&head.headers, JOIN_EXAMPLE)?;
-    let options = ChangeOptions::parse(&head.uri, caller.client.address, started)?;
+    body::require_json_type(&head.headers, JOIN_EXAMPLE)?;
+    let options = MembershipOptions::parse(&head.uri, caller.client.address, started)?;
     body::check_length(&head.headers, BODY_BYTES_MAX)?;
-    let body = body::read(body, BODY_BYTES_MAX, options.deadline).await?;
-    let answer = plan_or_start(&app.node, &parse_join(&body)?, &options).await?;
-    Ok(auth::audited(answer, String::from_utf8_lossy(&body).into_owned()))
+    let body = body::read_body(body, BODY_BYTES_MAX, options.deadline).await?;
+    let response = plan_or_start(&app.node, &parse_join(&body)?, &options).await?;
+    Ok(auth::with_audit_detail(response, String::from_utf8_lossy(&body).into_owned()))
 }
 
 /// Applies a change to the node named in the path.
-pub(in crate::http) async fn change_node(
-    app: &App,
-    caller: &Caller,
+pub(in crate::http) async fn handle_node_change(
+    app: &HttpApp,
+    caller: &HttpCaller,
     request: Request,
-    asked: fn(NodeId) -> ChangeRequest,
-) -> Handled {
+    asked: fn(NodeId) -> MembershipChangeRequest,
+) -> HttpHandlerResult {
     auth::check_origin(request.headers())?;
-    let named = node_in(request.uri().path())?;
-    change_cluster(app, caller, request, asked(named)).await
+    let named = node_id_from_path(request.uri().path())?;
+    handle_cluster_change(app, caller, request, asked(named)).await
 }
 
 /// Applies a cluster-wide change, which has no body.
-pub(in crate::http) async fn change_cluster(
-    app: &App,
-    caller: &Caller,
+pub(in crate::http) async fn handle_cluster_change(
+    app: &HttpApp,
+    caller: &HttpCaller,
     request: Request,
-    asked: ChangeRequest,
-) -> Handled {
+    asked: MembershipChangeRequest,
+) -> HttpHandlerResult {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;
-    let options = ChangeOptions::parse(&head.uri, caller.client.address, started)?;
-    body::read_nothing(&head.headers, body, EMPTY_EXAMPLE, options.deadline).await?;
+    let options = MembershipOptions::parse(&head.uri, caller.client.address, started)?;
+    body::read_empty_body(&head.headers, body, EMPTY_EXAMPLE, options.deadline).await?;
     plan_or_start(&app.node, &asked, &options).await
 }
 
-async fn plan_or_start(node: &Node, asked: &ChangeRequest, options: &ChangeOptions) -> Handled {
+async fn plan_or_start(node: &Node, asked: &MembershipChangeRequest, options: &MembershipOptions) -> HttpHandlerResult {
     let begun = if options.dry_run {
-        let plan = node.plan(asked, options.planned, options.deadline).await;
-        plan.map(|plan| json(StatusCode::OK, &of_plan(&plan, asked)))
+        let plan = node.plan_membership_change(asked, options.plan_version, options.deadline).await;
+        plan.map(|plan| json_response(StatusCode::OK, &plan_to_wire(&plan, asked)))
     } else {
-        let begun = node.begin(asked, &options.by, options.planned, options.deadline).await;
-        begun.map(|begun| accepted(&begun))
+        let begun =
+            node.begin_membership_change(asked, &options.requested_by, options.plan_version, options.deadline).await;
+        begun.map(|begun| accepted_response(&begun))
     };
     begun.or_else(|error| {
-        if let ChangeError::Already(already) = &error {
-            return Ok(json(StatusCode::OK, &of_already(already)));
+        if let MembershipChangeError::AlreadyDone(already) = &error {
+            return Ok(json_response(StatusCode::OK, &noop_plan(already)));
         }
-        let problem = of(&error, asked);
-        let ChangeError::Unsafe(plan) = &error else { return Err(problem) };
-        let plan = of_plan(plan, asked);
-        Ok(extended(problem.status, &Unsafe { problem: *problem, plan }))
+        let problem = change_error_to_problem(&error, asked);
+        let MembershipChangeError::Unsafe(plan) = &error else { return Err(problem) };
+        let plan = plan_to_wire(plan, asked);
+        Ok(extended_problem_response(problem.status, &Unsafe { problem: *problem, plan }))
     })
 }
 
-fn accepted(begun: &Progress) -> Response {
-    let mut response = json(StatusCode::ACCEPTED, &of_operation(begun));
+fn accepted_response(begun: &MembershipOperationProgress) -> Response {
+    let mut response = json_response(StatusCode::ACCEPTED, &operation_to_wire(begun));
     let location = format!("{OPERATIONS_PATH}/{}", begun.operation);
     let location = HeaderValue::try_from(location).expect("a path and a number");
     response.headers_mut().insert(LOCATION, location);
     response
 }
 
-impl ChangeOptions {
+impl MembershipOptions {
     fn parse(uri: &Uri, sender: IpAddr, started: Instant) -> Result<Self, Box<Problem>> {
-        let known = [Name::DryRun, Name::Plan, Name::Reason, Name::Timeout];
-        let query = Query::parse(uri, &known)?;
-        let planned = query.get(Name::Plan).map(|text| {
-            number(text).map(Epoch).ok_or_else(|| {
+        let known = [QueryParam::DryRun, QueryParam::Plan, QueryParam::Reason, QueryParam::Timeout];
+        let query = QueryParams::parse(uri, &known)?;
+        let planned = query.get(QueryParam::Plan).map(|text| {
+            parse_digits(text).map(MapEpoch).ok_or_else(|| {
                 let detail = format!("plan={text} is not a plan version");
-                ErrorCode::BadParameter
-                    .with_hint(detail, "plan=41: the `version` returned by dry_run=true")
+                ErrorCode::BadParameter.with_hint(detail, "plan=41: the `version` returned by dry_run=true")
             })
         });
         Ok(Self {
-            dry_run: query.flag(Name::DryRun)?,
-            planned: planned.transpose()?,
-            by: requester(sender, reason(&query)?),
+            dry_run: query.parse_bool_param(QueryParam::DryRun)?,
+            plan_version: planned.transpose()?,
+            requested_by: format_requester(sender, parse_reason(&query)?),
             deadline: started + query.timeout(limits::CHANGE_TIMEOUT_DEFAULT)?,
         })
     }
 }
 
 /// Returns the operator's reason. It is shown on terminals, so control characters are rejected.
-fn reason<'a>(query: &'a Query<'_>) -> Result<&'a str, Box<Problem>> {
-    let reason = query.get(Name::Reason).unwrap_or_default();
+fn parse_reason<'a>(query: &'a QueryParams<'_>) -> Result<&'a str, Box<Problem>> {
+    let reason = query.get(QueryParam::Reason).unwrap_or_default();
     let refuse = |detail: String| ErrorCode::BadParameter.with_hint(detail, "reason=new%20disk");
     if REASON_BYTES_MAX < reason.len() {
         let bytes = reason.len();
-        return Err(refuse(format!(
-            "the reason has {bytes} bytes; the limit is {REASON_BYTES_MAX}"
-        )));
+        return Err(refuse(format!("the reason has {bytes} bytes; the limit is {REASON_BYTES_MAX}")));
     }
     if reason.chars().any(char::is_control) {
         return Err(refuse("the reason contains control characters".to_owned()));
@@ -182,48 +175,47 @@ fn reason<'a>(query: &'a Query<'_>) -> Result<&'a str, Box<Problem>> {
     Ok(reason)
 }
 
-fn parse_join(bytes: &[u8]) -> Result<ChangeRequest, Box<Problem>> {
-    let JoinRequest { peer, replaces } = body::parse_json(bytes, JOIN_EXAMPLE)?;
-    if !init::is_address(&peer) {
+fn parse_join(bytes: &[u8]) -> Result<MembershipChangeRequest, Box<Problem>> {
+    let JoinRequest { peer, replaces } = body::parse_json_object(bytes, JOIN_EXAMPLE)?;
+    if !init::is_host_port(&peer) {
         let detail = format!("{peer:?} is not a usable HOST:PORT");
         let hint = "send its --advertise-peer address";
         return Err(ErrorCode::BadAddress.with_hint(detail, hint));
     }
-    let peer = Address(peer);
+    let peer = PeerAddress(peer);
     Ok(match replaces {
-        None => ChangeRequest::Add { peer },
-        Some(node) => ChangeRequest::Replace { node: NodeId(node), peer },
+        None => MembershipChangeRequest::Add { peer },
+        Some(node) => MembershipChangeRequest::Replace { node: NodeId(node), peer },
     })
 }
 
 /// Returns the node that `/v1/cluster/nodes/{id}...` names.
-fn node_in(path: &str) -> Result<NodeId, Box<Problem>> {
+fn node_id_from_path(path: &str) -> Result<NodeId, Box<Problem>> {
     let id = path.split('/').nth(4).unwrap_or_default();
-    let known = number(id).and_then(|id| u32::try_from(id).ok()).map(NodeId);
+    let known = parse_digits(id).and_then(|id| u32::try_from(id).ok()).map(NodeId);
     known.ok_or_else(|| ErrorCode::NoSuchNode.with_detail(format!("{id:?} is not a node ID")))
 }
 
-/// Reads digits, and nothing else.
-fn number(text: &str) -> Option<u64> {
+/// Parses digits only.
+fn parse_digits(text: &str) -> Option<u64> {
     text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
-/// Converts a plan to its wire type.
-fn of_plan(plan: &plan::Plan, asked: &ChangeRequest) -> Plan {
+fn plan_to_wire(plan: &plan::PlacementPlan, asked: &MembershipChangeRequest) -> Plan {
     let refused = !plan.blocked.is_empty();
     Plan {
-        version: plan.at.0,
-        changes: plan.changes.iter().map(of_change).collect(),
-        blocked: plan.blocked.iter().map(of_blocked).collect(),
+        version: plan.map_version.0,
+        changes: plan.changes.iter().map(planned_change_to_wire).collect(),
+        blocked: plan.blocked.iter().map(blocked_to_wire).collect(),
         warnings: plan.warnings.clone(),
         already: None,
-        hint: refused.then(|| alternative(plan, asked)),
+        hint: refused.then(|| suggest_alternative(plan, asked)),
     }
 }
 
 /// Returns the empty plan for a change that is already in effect.
-fn of_already(already: &changes::Already) -> Plan {
-    let operation = already.operation.as_ref().map(of_operation);
+fn noop_plan(already: &changes::RedundantChange) -> Plan {
+    let operation = already.operation.as_ref().map(operation_to_wire);
     Plan {
         version: already.at.0,
         changes: Vec::new(),
@@ -234,37 +226,34 @@ fn of_already(already: &changes::Already) -> Plan {
     }
 }
 
-fn of_change(change: &plan::PlannedChange) -> PlannedChange {
+fn planned_change_to_wire(change: &plan::PlannedReplicaMove) -> PlannedChange {
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
     PlannedChange {
         shard: change.shard.0,
         from: ids(&change.from),
         to: ids(&change.to),
-        reachable: count(change.reachable),
-        can_lose: count(change.tolerates),
+        reachable: saturating_u32(change.reachable),
+        can_lose: saturating_u32(change.tolerated_failures),
         bytes: change.bytes,
     }
 }
 
-fn of_blocked(blocked: &plan::Blocked) -> Blocked {
+fn blocked_to_wire(blocked: &plan::BlockingShard) -> Blocked {
     Blocked { shard: blocked.shard.0, why: blocked.why.clone() }
 }
 
-/// Returns how far an operation has come.
-fn of_operation(progress: &Progress) -> Operation {
-    let Progress { operation, record, changes_left, bytes_left, waits_for, warnings } = progress;
+fn operation_to_wire(progress: &MembershipOperationProgress) -> Operation {
+    let MembershipOperationProgress { operation, record, changes_left, bytes_left, stall_reason, warnings } = progress;
     let (kind, replaces, peer) = match &record.request {
         Requested::Add { addresses, .. } => (Kind::Add, None, Some(&addresses.peer)),
-        Requested::Replace { node, addresses, .. } => {
-            (Kind::Replace, Some(node.0), Some(&addresses.peer))
-        }
+        Requested::Replace { node, addresses, .. } => (Kind::Replace, Some(node.0), Some(&addresses.peer)),
         Requested::Remove { .. } => (Kind::Remove, None, None),
         Requested::Drain { .. } => (Kind::Drain, None, None),
         Requested::Undrain { .. } => (Kind::Undrain, None, None),
         Requested::Pause => (Kind::Pause, None, None),
         Requested::Resume => (Kind::Resume, None, None),
     };
-    let (sender, reason) = record.by.split_once(' ').unwrap_or((&record.by, ""));
+    let (sender, reason) = record.requested_by.split_once(' ').unwrap_or((&record.requested_by, ""));
     let failed = record.ended.as_ref().and_then(|(_, failed)| failed.clone());
     Operation {
         id: operation.0,
@@ -274,7 +263,7 @@ fn of_operation(progress: &Progress) -> Operation {
         peer: peer.cloned(),
         by: sender.to_owned(),
         reason: Some(reason.to_owned()).filter(|reason| !reason.is_empty()),
-        begun_ms: record.begun.0,
+        begun_ms: record.started_at.0,
         ended_ms: record.ended.as_ref().map(|(ended, _)| ended.0),
         state: match (&record.ended, &failed) {
             (None, _) => State::Running,
@@ -283,54 +272,54 @@ fn of_operation(progress: &Progress) -> Operation {
         },
         failed,
         changes_made: record.changes_made,
-        changes_left: count(*changes_left),
+        changes_left: saturating_u32(*changes_left),
         bytes_left: *bytes_left,
-        waits_for: waits_for.clone(),
+        waits_for: stall_reason.clone(),
         warnings: warnings.clone(),
     }
 }
 
 /// Joins the requester's address and reason as the cluster map stores them; an address has no spaces.
-fn requester(sender: IpAddr, reason: &str) -> String {
+fn format_requester(sender: IpAddr, reason: &str) -> String {
     if reason.is_empty() { sender.to_string() } else { format!("{sender} {reason}") }
 }
 
-fn count(of: usize) -> u32 {
+fn saturating_u32(of: usize) -> u32 {
     u32::try_from(of).unwrap_or(u32::MAX)
 }
 
 /// The default offset from the client port to the peer port.
-const PEER_PORT_ABOVE: u16 = 100;
+const PEER_PORT_OFFSET: u16 = 100;
 
 /// Explains why a change did not start, or may not have.
-fn of(error: &ChangeError, asked: &ChangeRequest) -> Box<Problem> {
+fn change_error_to_problem(error: &MembershipChangeError, asked: &MembershipChangeRequest) -> Box<Problem> {
     let detail = error.to_string();
     match error {
-        ChangeError::NoCluster => no_cluster(),
-        ChangeError::NoNode { .. } => ErrorCode::NoSuchNode.with_detail(detail),
-        ChangeError::ClientPort(address) => {
-            ErrorCode::BadAddress.with_hint(detail, peer_port(address, asked))
+        MembershipChangeError::NoCluster => no_cluster(),
+        MembershipChangeError::NoNode { .. } => ErrorCode::NoSuchNode.with_detail(detail),
+        MembershipChangeError::ClientPort(address) => {
+            ErrorCode::BadAddress.with_hint(detail, suggest_peer_port(address, asked))
         }
-        ChangeError::Already(_) | ChangeError::Conflict(_) => {
+        MembershipChangeError::AlreadyDone(_) | MembershipChangeError::Conflict(_) => {
             ErrorCode::ChangeConflict.with_detail(detail)
         }
-        ChangeError::Unsafe(plan) => {
-            ErrorCode::UnsafeChange.with_hint(detail, alternative(plan, asked))
+        MembershipChangeError::Unsafe(plan) => {
+            ErrorCode::UnsafeChange.with_hint(detail, suggest_alternative(plan, asked))
         }
-        ChangeError::Outdated { .. } => ErrorCode::PlanOutdated.with_detail(detail),
-        ChangeError::Unavailable(_) => ErrorCode::ChangeUnavailable.with_detail(detail),
-        ChangeError::Unknown(_) => ErrorCode::ChangeUnfinished.with_detail(detail),
+        MembershipChangeError::Outdated { .. } => ErrorCode::PlanOutdated.with_detail(detail),
+        MembershipChangeError::Unavailable(_) => ErrorCode::ChangeUnavailable.with_detail(detail),
+        MembershipChangeError::Unknown(_) => ErrorCode::ChangeUnfinished.with_detail(detail),
     }
 }
 
 /// Guesses the peer port when a client port was given: by default it is 100 higher.
-fn peer_port(named: &Address, asked: &ChangeRequest) -> String {
+fn suggest_peer_port(named: &PeerAddress, asked: &MembershipChangeRequest) -> String {
     let probable = named.0.rsplit_once(':').and_then(|(host, port)| {
-        let port = port.parse::<u16>().ok()?.checked_add(PEER_PORT_ABOVE)?;
+        let port = port.parse::<u16>().ok()?.checked_add(PEER_PORT_OFFSET)?;
         Some(format!("{host}:{port}"))
     });
     let peer = probable.unwrap_or_else(|| "PEER_HOST:PORT".to_owned());
-    let command = if let ChangeRequest::Replace { node, .. } = asked {
+    let command = if let MembershipChangeRequest::Replace { node, .. } = asked {
         format!("steadfast node replace {} --with {peer}", node.0)
     } else {
         format!("steadfast node add {peer}")
@@ -338,13 +327,12 @@ fn peer_port(named: &Address, asked: &ChangeRequest) -> String {
     format!("{command}   # adjust the port if its --peer differs")
 }
 
-/// Suggests an alternative to a rejected change.
-fn alternative(plan: &plan::Plan, asked: &ChangeRequest) -> String {
-    if !plan.blocked.iter().all(|blocked| blocked.wants_node) {
+fn suggest_alternative(plan: &plan::PlacementPlan, asked: &MembershipChangeRequest) -> String {
+    if !plan.blocked.iter().all(|blocked| blocked.needs_another_node) {
         return "steadfast cluster status   # start the nodes that are down, then retry".to_owned();
     }
     let add = "steadfast node add PEER_HOST:PORT";
-    if let ChangeRequest::Remove { node } = asked {
+    if let MembershipChangeRequest::Remove { node } = asked {
         let replace = format!("steadfast node replace {} --with PEER_HOST:PORT", node.0);
         return format!("{replace}   # or first: {add}");
     }
@@ -356,49 +344,46 @@ mod tests {
     use steadfast_cli::api::membership::{Kind, State};
     use steadfast_cli::api::problem::{Outcome, Retry};
     use steadfast_codec::types::{LogTime, ShardId};
-    use steadfast_raft::cluster::membership::changes::Already;
-    use steadfast_raft::cluster::placement::plan::{Blocked, Plan};
-    use steadfast_state::entry::membership::Addresses;
+    use steadfast_raft::cluster::membership::changes::RedundantChange;
+    use steadfast_raft::cluster::placement::plan::{BlockingShard, PlacementPlan};
+    use steadfast_state::entry::membership::NodeAddresses;
     use steadfast_state::machine::meta::OperationRecord;
 
     use super::*;
 
-    const REMOVE: ChangeRequest = ChangeRequest::Remove { node: NodeId(3) };
+    const REMOVE: MembershipChangeRequest = MembershipChangeRequest::Remove { node: NodeId(3) };
 
-    fn options(query: &str) -> Result<ChangeOptions, (u16, String)> {
+    fn parse_options(query: &str) -> Result<MembershipOptions, (u16, String)> {
         let uri = format!("/v1/placement/pause{query}").parse().expect("a target");
-        ChangeOptions::parse(&uri, [10, 0, 0, 7].into(), Instant::now())
+        MembershipOptions::parse(&uri, [10, 0, 0, 7].into(), Instant::now())
             .map_err(|problem| (problem.status, problem.code))
     }
 
     #[tokio::test(start_paused = true)]
-    async fn terms_have_defaults_and_are_checked() {
-        let plain = options("").expect("none are needed");
+    async fn change_options_have_defaults_and_are_validated() {
+        let plain = parse_options("").expect("none are needed");
         let deadline = Instant::now() + limits::CHANGE_TIMEOUT_DEFAULT;
         let expected =
-            ChangeOptions { dry_run: false, planned: None, by: "10.0.0.7".to_owned(), deadline };
+            MembershipOptions { dry_run: false, plan_version: None, requested_by: "10.0.0.7".to_owned(), deadline };
         assert_eq!(plain, expected);
-        let all =
-            options("?dry_run=true&plan=41&reason=new%20disk&timeout=1s").expect("all are known");
-        assert_eq!((all.dry_run, all.planned), (true, Some(Epoch(41))));
-        assert_eq!(all.by, "10.0.0.7 new disk");
+        let all = parse_options("?dry_run=true&plan=41&reason=new%20disk&timeout=1s").expect("all are known");
+        assert_eq!((all.dry_run, all.plan_version), (true, Some(MapEpoch(41))));
+        assert_eq!(all.requested_by, "10.0.0.7 new disk");
         let long = format!("?reason={}", "x".repeat(REASON_BYTES_MAX + 1));
         for bad in ["?dry_run=yes", "?plan=", "?plan=-1", "?plan=x", "?reason=%1b%5b2J", &long] {
-            assert_eq!(options(bad), Err((400, "bad-parameter".to_owned())), "{bad}");
+            assert_eq!(parse_options(bad), Err((400, "bad-parameter".to_owned())), "{bad}");
         }
-        assert_eq!(options("?force=true"), Err((400, "unknown-parameter".to_owned())));
+        assert_eq!(parse_options("?force=true"), Err((400, "unknown-parameter".to_owned())));
     }
 
     #[test]
     fn a_new_node_has_an_address_and_may_replace_another() {
         let parse = |body: &str| parse_join(body.as_bytes()).map_err(|problem| problem.code);
-        let peer = Address("d:7401".to_owned());
-        assert_eq!(parse(r#"{"peer": "d:7401"}"#), Ok(ChangeRequest::Add { peer: peer.clone() }));
-        let replace = ChangeRequest::Replace { node: NodeId(2), peer };
+        let peer = PeerAddress("d:7401".to_owned());
+        assert_eq!(parse(r#"{"peer": "d:7401"}"#), Ok(MembershipChangeRequest::Add { peer: peer.clone() }));
+        let replace = MembershipChangeRequest::Replace { node: NodeId(2), peer };
         assert_eq!(parse(r#"{"peer": "d:7401", "replaces": 2}"#), Ok(replace));
-        for bad in
-            [r#"{"peer": "d"}"#, r#"{"peer": "http://d:7401"}"#, r#"{"peer": "0.0.0.0:7401"}"#]
-        {
+        for bad in [r#"{"peer": "d"}"#, r#"{"peer": "http://d:7401"}"#, r#"{"peer": "0.0.0.0:7401"}"#] {
             assert_eq!(parse(bad), Err("bad-address".to_owned()), "{bad}");
         }
         for bad in ["", "{}", "[]", r#"{"peer": 7}"#, r#"{"peer": "d:7401", "replaces": "n2"}"#] {
@@ -408,17 +393,17 @@ mod tests {
 
     #[test]
     fn a_path_names_a_node_by_its_number() {
-        let node = |id: &str| node_in(&format!("/v1/cluster/nodes/{id}/drain"));
+        let node = |id: &str| node_id_from_path(&format!("/v1/cluster/nodes/{id}/drain"));
         assert_eq!(node("12"), Ok(NodeId(12)));
         for bad in ["", "x", "n2", "-1", "+1", "4294967296"] {
             assert_eq!(node(bad).map_err(|problem| problem.code), Err("no-such-node".to_owned()));
         }
     }
 
-    fn unsafe_change(wants_node: bool) -> ChangeError {
-        let blocked = Blocked { shard: ShardId(0), why: "it needs 3 nodes".to_owned(), wants_node };
-        ChangeError::Unsafe(Plan {
-            at: Epoch(9),
+    fn unsafe_change_error(needs_another_node: bool) -> MembershipChangeError {
+        let blocked = BlockingShard { shard: ShardId(0), why: "it needs 3 nodes".to_owned(), needs_another_node };
+        MembershipChangeError::Unsafe(PlacementPlan {
+            map_version: MapEpoch(9),
             changes: Vec::new(),
             blocked: vec![blocked],
             warnings: Vec::new(),
@@ -428,91 +413,81 @@ mod tests {
     #[test]
     fn rejections_report_the_resulting_state() {
         for (error, status, code, outcome, retry) in [
-            (ChangeError::NoCluster, 503, "no-cluster", Outcome::NotApplied, Retry::Safe),
+            (MembershipChangeError::NoCluster, 503, "no-cluster", Outcome::NotApplied, Retry::Safe),
             (
-                ChangeError::NoNode { node: NodeId(9), nodes: vec![NodeId(1)] },
+                MembershipChangeError::NoNode { node: NodeId(9), nodes: vec![NodeId(1)] },
                 404,
                 "no-such-node",
                 Outcome::NotApplied,
                 Retry::Never,
             ),
             (
-                ChangeError::Conflict("n3 is already drained".to_owned()),
+                MembershipChangeError::Conflict("n3 is already drained".to_owned()),
                 409,
                 "change-conflict",
                 Outcome::NotApplied,
                 Retry::Never,
             ),
             (
-                ChangeError::ClientPort(Address("d:7301".to_owned())),
+                MembershipChangeError::ClientPort(PeerAddress("d:7301".to_owned())),
                 400,
                 "bad-address",
                 Outcome::NotApplied,
                 Retry::Never,
             ),
-            (unsafe_change(true), 409, "unsafe-change", Outcome::NotApplied, Retry::Never),
+            (unsafe_change_error(true), 409, "unsafe-change", Outcome::NotApplied, Retry::Never),
             (
-                ChangeError::Outdated { planned: Epoch(1), now: Epoch(2) },
+                MembershipChangeError::Outdated { planned: MapEpoch(1), now: MapEpoch(2) },
                 412,
                 "plan-outdated",
                 Outcome::NotApplied,
                 Retry::Never,
             ),
             (
-                ChangeError::Unavailable("d:7401 does not answer".to_owned()),
+                MembershipChangeError::Unavailable("d:7401 does not answer".to_owned()),
                 503,
                 "change-unavailable",
                 Outcome::NotApplied,
                 Retry::Safe,
             ),
             (
-                ChangeError::Unknown("no answer in time".to_owned()),
+                MembershipChangeError::Unknown("no answer in time".to_owned()),
                 504,
                 "change-unfinished",
                 Outcome::Unknown,
                 Retry::Safe,
             ),
         ] {
-            let problem = of(&error, &REMOVE);
+            let problem = change_error_to_problem(&error, &REMOVE);
             assert_eq!((problem.status, problem.code.as_str()), (status, code));
             assert_eq!((problem.outcome, problem.retry), (outcome, retry), "{code}");
             assert!(problem.hint.is_some(), "{code}");
         }
-        let hint = |wants_node| of(&unsafe_change(wants_node), &REMOVE).hint;
+        let hint = |wants_node| change_error_to_problem(&unsafe_change_error(wants_node), &REMOVE).hint;
         let works = hint(true).expect("there is one");
         assert!(works.starts_with("steadfast node replace 3 --with PEER_HOST:PORT"), "{works}");
         let works = hint(false).expect("there is one");
-        assert!(
-            works.starts_with("steadfast cluster status"),
-            "no new node brings a majority: {works}"
-        );
+        assert!(works.starts_with("steadfast cluster status"), "no new node brings a majority: {works}");
     }
 
     #[test]
     fn join_at_a_client_port_suggests_the_peer_port() {
-        let hint = |named: &str, asked: &ChangeRequest| {
-            let error = ChangeError::ClientPort(Address(named.to_owned()));
-            let hint = of(&error, asked).hint.expect("there is one");
+        let hint = |named: &str, asked: &MembershipChangeRequest| {
+            let error = MembershipChangeError::ClientPort(PeerAddress(named.to_owned()));
+            let hint = change_error_to_problem(&error, asked).hint.expect("there is one");
             hint.split("   #").next().expect("split gives one").to_owned()
         };
-        let peer = Address("d:7301".to_owned());
-        let replace = ChangeRequest::Replace { node: NodeId(2), peer: peer.clone() };
-        assert_eq!(
-            hint("d:7301", &ChangeRequest::Add { peer: peer.clone() }),
-            "steadfast node add d:7401"
-        );
+        let peer = PeerAddress("d:7301".to_owned());
+        let replace = MembershipChangeRequest::Replace { node: NodeId(2), peer: peer.clone() };
+        assert_eq!(hint("d:7301", &MembershipChangeRequest::Add { peer: peer.clone() }), "steadfast node add d:7401");
         assert_eq!(hint("[::1]:7301", &replace), "steadfast node replace 2 --with [::1]:7401");
-        assert_eq!(
-            hint("d:65500", &ChangeRequest::Add { peer }),
-            "steadfast node add PEER_HOST:PORT"
-        );
+        assert_eq!(hint("d:65500", &MembershipChangeRequest::Add { peer }), "steadfast node add PEER_HOST:PORT");
     }
 
     #[test]
     fn change_already_in_effect_has_an_empty_plan() {
-        let already =
-            Already { at: Epoch(9), why: "n1 is already drained".into(), operation: None };
-        let plan = serde_json::to_value(of_already(&already)).expect("JSON");
+        let already = RedundantChange { at: MapEpoch(9), why: "n1 is already drained".into(), operation: None };
+        let plan = serde_json::to_value(noop_plan(&already)).expect("JSON");
         let expected = serde_json::json!({
             "version": 9, "changes": [], "blocked": [], "warnings": [],
             "already": { "why": "n1 is already drained", "operation": null },
@@ -522,36 +497,30 @@ mod tests {
 
     #[test]
     fn history_records_requester_and_reason() {
-        let addresses = Addresses { peer: "d:7401".to_owned(), http: String::new() };
+        let addresses = NodeAddresses { peer: "d:7401".to_owned(), http: String::new() };
         let request = Requested::Replace { node: NodeId(2), addresses, zone: String::new() };
-        let mut progress = Progress {
+        let mut progress = MembershipOperationProgress {
             operation: OperationId(41),
             record: OperationRecord {
                 request,
                 node: Some(NodeId(4)),
-                by: requester([10, 0, 0, 7].into(), "new disk"),
-                begun: LogTime(1_000),
+                requested_by: format_requester([10, 0, 0, 7].into(), "new disk"),
+                started_at: LogTime(1_000),
                 ended: None,
                 changes_made: 1,
             },
             changes_left: 5,
             bytes_left: 1 << 20,
-            waits_for: None,
+            stall_reason: None,
             warnings: Vec::new(),
         };
-        let running = of_operation(&progress);
+        let running = operation_to_wire(&progress);
         assert_eq!((running.kind, running.state), (Kind::Replace, State::Running));
-        assert_eq!(
-            (running.node, running.replaces, running.peer),
-            (Some(4), Some(2), Some("d:7401".into()))
-        );
-        assert_eq!(
-            (running.by.as_str(), running.reason.as_deref()),
-            ("10.0.0.7", Some("new disk"))
-        );
+        assert_eq!((running.node, running.replaces, running.peer), (Some(4), Some(2), Some("d:7401".into())));
+        assert_eq!((running.by.as_str(), running.reason.as_deref()), ("10.0.0.7", Some("new disk")));
         progress.record.ended = Some((LogTime(2_000), Some("it never answered".to_owned())));
-        progress.record.by = "unknown".to_owned();
-        let failed = of_operation(&progress);
+        progress.record.requested_by = "unknown".to_owned();
+        let failed = operation_to_wire(&progress);
         assert_eq!((failed.state, failed.ended_ms), (State::Failed, Some(2_000)));
         assert_eq!((failed.by.as_str(), failed.reason), ("unknown", None));
     }

@@ -12,16 +12,16 @@ use steadfast_cli::api::cluster::Version;
 use steadfast_cli::api::limits::Limits;
 use steadfast_cli::api::{many, txn};
 use steadfast_codec::limits;
-use steadfast_raft::node::Settings;
+use steadfast_raft::node::NodeSettings;
 
-use super::app::{App, Caller};
+use super::app::{HttpApp, HttpCaller};
 use super::head;
-use super::metrics::{Format, ProcessGauges};
+use super::metrics::{MetricsFormat, ProcessGauges};
 use super::problem::{self, ErrorCode};
-use super::query::Query;
-use super::response::{Handled, json};
+use super::query::QueryParams;
+use super::response::{HttpHandlerResult, json_response};
 use crate::listener::WRITE_TIMEOUT;
-use crate::tls::Tls;
+use crate::tls::TlsContext;
 
 pub(super) mod cache;
 pub(super) mod init;
@@ -33,66 +33,66 @@ pub(super) mod users;
 mod view;
 
 /// Liveness probe. It checks nothing else, because a restart would not restore a quorum.
-pub(super) fn livez(_: &App) -> Handled {
+pub(super) fn handle_livez(_: &HttpApp) -> HttpHandlerResult {
     Ok("alive\n".into_response())
 }
 
-/// Readiness probe.
-pub(super) fn readyz(app: &App) -> Handled {
-    let Some(why) = app.node.unready() else { return Ok("ready\n".into_response()) };
+pub(super) fn handle_readyz(app: &HttpApp) -> HttpHandlerResult {
+    let Some(why) = app.node.why_not_ready() else { return Ok("ready\n".into_response()) };
     // Rendered here, so that it gets a probe's `Allow` header too.
-    Ok(problem::response(&ErrorCode::NotReady.with_detail(why)))
+    Ok(problem::problem_response(&ErrorCode::NotReady.with_detail(why)))
 }
 
-pub(super) fn metrics(app: &App, _: &Caller, request: &Request) -> Handled {
-    Query::parse(request.uri(), &[])?;
-    let format = Format::asked(request.headers());
-    let certificate_s = app.tls.as_ref().map(Tls::seconds_left);
-    let (memory, mut memory_parts) = (&app.capacity.memory, app.node.memory_parts());
-    memory_parts.push(("requests", memory.requests_bytes()));
-    let holdings =
-        ProcessGauges { certificate_s, memory_limit_bytes: memory.limit_bytes, memory_parts };
-    let body = app.metrics.expose(&app.node.metrics(), &holdings, format);
+pub(super) fn handle_metrics(app: &HttpApp, _: &HttpCaller, request: &Request) -> HttpHandlerResult {
+    QueryParams::parse(request.uri(), &[])?;
+    let format = MetricsFormat::from_accept_header(request.headers());
+    let certificate_s = app.tls.as_ref().map(TlsContext::seconds_left);
+    let (memory, mut memory_parts) = (&app.capacity.memory, app.node.memory_usage_by_part());
+    memory_parts.push(("requests", memory.requests_held_bytes()));
+    let holdings = ProcessGauges { certificate_s, memory_limit_bytes: memory.limit_bytes, memory_parts };
+    let body = app.metrics.render(&app.node.render_metrics(), &holdings, format);
     Ok(([("content-type", format.content_type())], body).into_response())
 }
 
-pub(super) fn version(_: &App) -> Handled {
+pub(super) fn handle_version(_: &HttpApp) -> HttpHandlerResult {
     let version = Version { version: env!("CARGO_PKG_VERSION").to_owned(), api: "v1".to_owned() };
-    Ok(json(StatusCode::OK, &version))
+    Ok(json_response(StatusCode::OK, &version))
 }
 
-pub(super) fn openapi(app: &App) -> Handled {
+pub(super) fn handle_openapi(app: &HttpApp) -> HttpHandlerResult {
     Ok(([("content-type", "application/json")], (app.openapi)()).into_response())
 }
 
-pub(super) fn limits(app: &App) -> Handled {
-    let limits = limits_of(app.node.settings(), app.capacity.connections.connections_max);
-    Ok(json(StatusCode::OK, &limits))
+pub(super) fn handle_limits(app: &HttpApp) -> HttpHandlerResult {
+    let limits = effective_limits(app.node.settings(), app.capacity.connections.connections_max);
+    Ok(json_response(StatusCode::OK, &limits))
 }
 
-pub(super) fn routing(app: &App) -> Handled {
-    Ok(json(StatusCode::OK, &view::of_routing(&app.node.routing())))
+pub(super) fn handle_routing(app: &HttpApp) -> HttpHandlerResult {
+    Ok(json_response(StatusCode::OK, &view::routing_to_wire(&app.node.routing_info())))
 }
 
-pub(super) fn cluster(app: &App) -> Handled {
-    let certificate_days = app.tls.as_ref().map(Tls::days_left);
+pub(super) fn handle_cluster_status(app: &HttpApp) -> HttpHandlerResult {
+    let certificate_days = app.tls.as_ref().map(TlsContext::days_left);
     let node = &app.node;
-    let view =
-        view::of_status(&node.status(), &node.conditions(), node.unready(), certificate_days);
-    Ok(json(StatusCode::OK, &view))
+    let view = view::status_to_wire(&node.status(), &node.cluster_problems(), node.why_not_ready(), certificate_days);
+    Ok(json_response(StatusCode::OK, &view))
 }
 
-pub(super) fn list_nodes(app: &App) -> Handled {
+pub(super) fn list_nodes(app: &HttpApp) -> HttpHandlerResult {
     let node = &app.node;
-    Ok(json(StatusCode::OK, &view::of_nodes(&node.status(), &node.facts(), &node.conditions())))
+    Ok(json_response(
+        StatusCode::OK,
+        &view::nodes_to_wire(&node.status(), &node.node_reports(), &node.cluster_problems()),
+    ))
 }
 
-pub(super) fn list_shards(app: &App) -> Handled {
-    Ok(json(StatusCode::OK, &view::of_shards(&app.node.status(), &app.node.shards())))
+pub(super) fn list_shards(app: &HttpApp) -> HttpHandlerResult {
+    Ok(json_response(StatusCode::OK, &view::shards_to_wire(&app.node.status(), &app.node.shard_reports())))
 }
 
 /// Returns the limits, including the configurable ones.
-fn limits_of(settings: &Settings, connections_max: u32) -> Limits {
+fn effective_limits(settings: &NodeSettings, connections_max: u32) -> Limits {
     let segments_max = 2 * settings.segments_max as u64;
     Limits {
         key_bytes_max: limits::KEY_BYTES_MAX as u64,
@@ -101,14 +101,14 @@ fn limits_of(settings: &Settings, connections_max: u32) -> Limits {
         many_items_max: many::ITEMS_MAX as u64,
         import_line_bytes_max: limits::IMPORT_LINE_BYTES_MAX as u64,
         ttl_ms_max: limits::TTL_MS_MAX,
-        timeout_ms_max: ms(limits::TIMEOUT_MAX),
-        read_timeout_ms_default: ms(limits::READ_TIMEOUT_DEFAULT),
-        write_timeout_ms_default: ms(limits::WRITE_TIMEOUT_DEFAULT),
+        timeout_ms_max: to_millis(limits::TIMEOUT_MAX),
+        read_timeout_ms_default: to_millis(limits::READ_TIMEOUT_DEFAULT),
+        write_timeout_ms_default: to_millis(limits::WRITE_TIMEOUT_DEFAULT),
         proposals_inflight_max: limits::PROPOSALS_INFLIGHT_MAX as u64,
         proposals_inflight_bytes_max: limits::PROPOSALS_INFLIGHT_BYTES_MAX as u64,
         reads_waiting_max: limits::READS_WAITING_MAX as u64,
         key_waits_max: limits::KEY_WAITS_MAX as u64,
-        key_wait_ms_max: ms(limits::KEY_WAIT_MAX),
+        key_wait_ms_max: to_millis(limits::KEY_WAIT_MAX),
         memory_bytes_max: settings.memory_bytes_max,
         log_bytes_max: segments_max * settings.segment_bytes,
         log_memory_bytes_max: settings.log_memory_bytes_max,
@@ -116,17 +116,17 @@ fn limits_of(settings: &Settings, connections_max: u32) -> Limits {
         target_bytes_max: head::TARGET_BYTES_MAX as u64,
         head_bytes_max: head::HEAD_BYTES_MAX as u64,
         headers_max: head::HEADERS_MAX as u64,
-        head_ms_max: ms(head::HEAD_TIMEOUT),
-        answer_stall_ms_max: ms(WRITE_TIMEOUT),
+        head_ms_max: to_millis(head::HEAD_TIMEOUT),
+        answer_stall_ms_max: to_millis(WRITE_TIMEOUT),
         init_bytes_max: init::BODY_BYTES_MAX as u64,
         nodes_max: limits::NODES_MAX as u64,
         shards_max: u64::from(limits::SHARDS_MAX),
         replicas_min: u64::from(limits::REPLICAS_MIN),
-        snapshot_askers_max: limits::SNAPSHOT_ASKERS_MAX as u64,
+        snapshot_askers_max: limits::SNAPSHOT_WAITERS_MAX as u64,
     }
 }
 
-fn ms(time: Duration) -> u64 {
+fn to_millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -137,13 +137,13 @@ mod tests {
 
     #[test]
     fn limits_follow_settings_and_are_all_documented() {
-        let set = Settings {
+        let set = NodeSettings {
             memory_bytes_max: Some(5 << 20),
             segments_max: 3,
             segment_bytes: 16 << 20,
-            ..Settings::default()
+            ..NodeSettings::default()
         };
-        let limits = limits_of(&set, 500);
+        let limits = effective_limits(&set, 500);
         assert_eq!(limits.memory_bytes_max, Some(5 << 20));
         assert_eq!(limits.log_bytes_max, 96 << 20);
         let document = include_str!("../../../docs/reference/limits.md");

@@ -1,20 +1,19 @@
 //! Converts the node's status to wire types.
 
 use steadfast_cli::api::{cluster as wire, routing};
-use steadfast_codec::types::{LogPosition, NodeId, Role};
-use steadfast_raft::cluster::status::health::Conditions;
-use steadfast_raft::cluster::status::warnings::Warning;
+use steadfast_codec::types::{LogPosition, NodeId, ReplicaRole};
+use steadfast_raft::cluster::status::health::ClusterProblems;
+use steadfast_raft::cluster::status::warnings::ClusterWarning;
 use steadfast_raft::node::api::{
-    InitAnswer, NodeFacts, NodeStatus, Routing, ShardFacts, ShardHash, ShardRoute, ShardStatus,
-    Status,
+    BootstrapResponse, LocalClusterStatus, LocalShardStatus, NodeReport, NodeStatus, ReplicaStateHash, RoutingInfo,
+    ShardReport, ShardRoute,
 };
-use steadfast_raft::transport::exchange::ReplicaFacts;
+use steadfast_raft::transport::exchange::ReplicaReport;
 use steadfast_state::machine::meta::NodePhase;
 
-/// Converts a node's status.
-pub(super) fn of_status(
-    status: &Status,
-    conditions: &Conditions,
+pub(super) fn status_to_wire(
+    status: &LocalClusterStatus,
+    conditions: &ClusterProblems,
     unready: Option<String>,
     certificate_days: Option<u64>,
 ) -> wire::ClusterView {
@@ -26,79 +25,69 @@ pub(super) fn of_status(
         unready,
         certificate_days,
         age_ms: 0,
-        map_version: status.map.0,
+        map_version: status.map_version.0,
         paused: status.paused,
-        nodes: status.nodes.iter().map(|node| of_node(node, conditions)).collect(),
-        shards: status.shards.iter().map(of_shard).collect(),
-        warnings: conditions.warnings.iter().map(of_warning).collect(),
+        nodes: status.nodes.iter().map(|node| node_to_wire(node, conditions)).collect(),
+        shards: status.shards.iter().map(shard_to_wire).collect(),
+        warnings: conditions.warnings.iter().map(warning_to_wire).collect(),
     }
 }
 
-fn of_warning(warning: &Warning) -> wire::Warning {
+fn warning_to_wire(warning: &ClusterWarning) -> wire::Warning {
     wire::Warning {
         code: warning.code.to_owned(),
         nodes: warning.nodes.iter().map(|NodeId(node)| *node).collect(),
-        what: warning.what.clone(),
-        next: warning.next.clone(),
+        what: warning.message.clone(),
+        next: warning.advice.clone(),
     }
 }
 
-/// Returns what a node knows of all nodes. One that came or went between `status` and `facts` is left out.
-pub(super) fn of_nodes(
-    status: &Status,
-    facts: &[NodeFacts],
-    conditions: &Conditions,
+/// Renders all nodes. One that is in only one of `status` and `facts` is omitted.
+pub(super) fn nodes_to_wire(
+    status: &LocalClusterStatus,
+    facts: &[NodeReport],
+    conditions: &ClusterProblems,
 ) -> wire::NodesView {
-    let both = status
-        .nodes
-        .iter()
-        .filter_map(|it| Some((it, facts.iter().find(|of| of.node == it.node)?)));
+    let both = status.nodes.iter().filter_map(|it| Some((it, facts.iter().find(|of| of.node == it.node)?)));
     wire::NodesView {
         cluster: status.member.map(|(cluster, _)| cluster.to_string()),
         node: status.member.map(|(_, node)| node.0),
         age_ms: 0,
-        nodes: both.map(|(status, facts)| of_facts(status, facts, conditions)).collect(),
+        nodes: both.map(|(status, facts)| node_details_to_wire(status, facts, conditions)).collect(),
     }
 }
 
-/// Returns what a node knows of all shards: `status` and `facts` are of the same moment.
-pub(super) fn of_shards(status: &Status, facts: &[ShardFacts]) -> wire::ShardsView {
+/// Renders all shards. `status` and `facts` are from the same moment.
+pub(super) fn shards_to_wire(status: &LocalClusterStatus, facts: &[ShardReport]) -> wire::ShardsView {
     wire::ShardsView {
         cluster: status.member.map(|(cluster, _)| cluster.to_string()),
         node: status.member.map(|(_, node)| node.0),
         age_ms: 0,
-        shards: facts.iter().map(of_shard_facts).collect(),
+        shards: facts.iter().map(shard_details_to_wire).collect(),
     }
 }
 
-/// Returns where keys are.
-pub(super) fn of_routing(known: &Routing) -> routing::Routing {
+pub(super) fn routing_to_wire(known: &RoutingInfo) -> routing::Routing {
     let node = |(id, http): &(NodeId, String)| routing::Node { id: id.0, http: http.clone() };
     routing::Routing {
         cluster: known.cluster.map(|cluster| cluster.to_string()),
         map_epoch: known.epoch.0,
         age_ms: known.age_ms,
         nodes: known.nodes.iter().map(node).collect(),
-        shards: known.shards.iter().map(of_route).collect(),
+        shards: known.shards.iter().map(route_to_wire).collect(),
     }
 }
 
-/// Converts a bootstrap result.
-pub(super) fn of_init(answer: &InitAnswer) -> wire::InitAnswer {
-    wire::InitAnswer { cluster: answer.cluster.to_string(), founded: answer.founded }
+pub(super) fn init_result_to_wire(response: &BootstrapResponse) -> wire::InitAnswer {
+    wire::InitAnswer { cluster: response.cluster.to_string(), founded: response.created }
 }
 
-/// Returns the hash of a replica.
-pub(super) fn of_hash(hash: ShardHash) -> wire::ShardHash {
-    let ShardHash { shard, applied, hash } = hash;
-    wire::ShardHash {
-        shard: shard.0,
-        applied: applied.map(of_position),
-        hash: format!("{hash:032x}"),
-    }
+pub(super) fn hash_to_wire(hash: ReplicaStateHash) -> wire::ShardHash {
+    let ReplicaStateHash { shard, applied, hash } = hash;
+    wire::ShardHash { shard: shard.0, applied: applied.map(position_to_wire), hash: format!("{hash:032x}") }
 }
 
-fn of_node(node: &NodeStatus, conditions: &Conditions) -> wire::NodeView {
+fn node_to_wire(node: &NodeStatus, conditions: &ClusterProblems) -> wire::NodeView {
     wire::NodeView {
         id: node.node.0,
         state: match node.phase {
@@ -110,26 +99,25 @@ fn of_node(node: &NodeStatus, conditions: &Conditions) -> wire::NodeView {
         peer: node.peer.to_string(),
         http: node.http.clone(),
         heard_ms_ago: node.heard_ms_ago,
-        unreachable: node.unreachable.as_ref().map(|unreachable| wire::Unreachable {
-            for_ms: unreachable.for_ms,
-            why: unreachable.why.clone(),
-        }),
+        unreachable: node
+            .unreachable
+            .as_ref()
+            .map(|unreachable| wire::Unreachable { for_ms: unreachable.for_ms, why: unreachable.why.clone() }),
         unready: conditions.unready.get(&node.node).cloned(),
     }
 }
 
-fn of_facts(status: &NodeStatus, facts: &NodeFacts, conditions: &Conditions) -> wire::NodeDetails {
-    let told = facts.told_ms_ago.is_some();
+fn node_details_to_wire(status: &NodeStatus, facts: &NodeReport, conditions: &ClusterProblems) -> wire::NodeDetails {
+    let told = facts.report_age_ms.is_some();
     let text = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
-    let count = |leads: bool| {
-        facts.replicas.iter().filter(|replica| replica.leads || !leads).count() as u64
-    };
+    let count =
+        |leads: bool| facts.replicas.iter().filter(|replica| replica.is_confirmed_leader || !leads).count() as u64;
     let has_disk = facts.disk_total_bytes != 0;
     wire::NodeDetails {
-        view: of_node(status, conditions),
+        view: node_to_wire(status, conditions),
         zone: text(&facts.zone),
         version: text(&facts.build),
-        told_ms_ago: facts.told_ms_ago,
+        told_ms_ago: facts.report_age_ms,
         replicas: told.then(|| count(false)),
         leads: (facts.is_fresh() && status.unreachable.is_none()).then(|| count(true)),
         lag_entries: facts.lag_entries,
@@ -139,13 +127,13 @@ fn of_facts(status: &NodeStatus, facts: &NodeFacts, conditions: &Conditions) -> 
     }
 }
 
-fn of_shard_facts(facts: &ShardFacts) -> wire::ShardDetails {
-    let replica = |(node, told_ms_ago, told): &(NodeId, Option<u64>, Option<ReplicaFacts>)| {
+fn shard_details_to_wire(facts: &ShardReport) -> wire::ShardDetails {
+    let replica = |(node, told_ms_ago, told): &(NodeId, Option<u64>, Option<ReplicaReport>)| {
         let told = told.as_ref();
         wire::ReplicaDetails {
             node: node.0,
             told_ms_ago: *told_ms_ago,
-            role: told.map(|told| of_role(told.role)),
+            role: told.map(|told| role_to_wire(told.role)),
             last_index: told.and_then(|told| told.last),
             applied_index: told.and_then(|told| told.applied),
             keys: told.map(|told| told.keys),
@@ -159,22 +147,22 @@ fn of_shard_facts(facts: &ShardFacts) -> wire::ShardDetails {
     }
 }
 
-fn of_shard(shard: &ShardStatus) -> wire::ShardView {
+fn shard_to_wire(shard: &LocalShardStatus) -> wire::ShardView {
     wire::ShardView {
         id: shard.shard.0,
-        role: of_role(shard.role),
+        role: role_to_wire(shard.role),
         leader: shard.leader.map(|NodeId(leader)| leader),
         term: shard.term.to_string(),
         voters: shard.voters.iter().map(|NodeId(voter)| *voter).collect(),
-        last: shard.last.map(of_position),
-        applied: shard.applied.map(of_position),
+        last: shard.last.map(position_to_wire),
+        applied: shard.applied.map(position_to_wire),
         keys: shard.keys,
         bytes: shard.bytes,
         confirmed_ms_ago: shard.confirmed_ms_ago,
     }
 }
 
-fn of_route(route: &ShardRoute) -> routing::Shard {
+fn route_to_wire(route: &ShardRoute) -> routing::Shard {
     let slots = route.slots.iter().map(|range| (range.start().number(), range.end().number()));
     routing::Shard {
         id: route.shard.0,
@@ -185,49 +173,49 @@ fn of_route(route: &ShardRoute) -> routing::Shard {
     }
 }
 
-fn of_position(position: LogPosition) -> wire::Position {
+fn position_to_wire(position: LogPosition) -> wire::Position {
     wire::Position { index: position.index, term: position.term.to_string() }
 }
 
-fn of_role(role: Role) -> wire::Role {
+fn role_to_wire(role: ReplicaRole) -> wire::Role {
     match role {
-        Role::Leader => wire::Role::Leader,
-        Role::Follower => wire::Role::Follower,
-        Role::Candidate => wire::Role::Candidate,
-        Role::Learner => wire::Role::Learner,
-        Role::Halted => wire::Role::Halted,
+        ReplicaRole::Leader => wire::Role::Leader,
+        ReplicaRole::Follower => wire::Role::Follower,
+        ReplicaRole::Candidate => wire::Role::Candidate,
+        ReplicaRole::Learner => wire::Role::Learner,
+        ReplicaRole::Halted => wire::Role::Halted,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use steadfast_codec::types::{ClusterId, Epoch, GroupId, ReplicaId, ShardId, Term};
-    use steadfast_raft::node::api::Unreachable;
-    use steadfast_raft::sys::net::Address;
-    use steadfast_raft::transport::exchange::ReplicaFacts;
+    use steadfast_codec::types::{ClusterId, GroupId, LeaderTerm, MapEpoch, ReplicaId, ShardId};
+    use steadfast_raft::node::api::UnreachableReason;
+    use steadfast_raft::sys::net::PeerAddress;
+    use steadfast_raft::transport::exchange::ReplicaReport;
 
     use super::*;
 
     #[test]
     fn view_reflects_the_nodes_status() {
-        let term = Term { number: 5, leader: ReplicaId::new(NodeId(2), 1) };
+        let term = LeaderTerm { number: 5, leader: ReplicaId::new(NodeId(2), 1) };
         let at = |index| Some(LogPosition { term, index });
-        let status = Status {
+        let status = LocalClusterStatus {
             member: Some((ClusterId(0xabc), NodeId(1))),
             stopping: false,
-            map: Epoch(41),
+            map_version: MapEpoch(41),
             paused: true,
             nodes: vec![NodeStatus {
                 node: NodeId(2),
                 phase: NodePhase::Draining,
-                peer: Address("b:7401".to_owned()),
+                peer: PeerAddress("b:7401".to_owned()),
                 http: None,
                 heard_ms_ago: Some(12),
                 unreachable: None,
             }],
-            shards: vec![ShardStatus {
+            shards: vec![LocalShardStatus {
                 shard: ShardId(1),
-                role: Role::Follower,
+                role: ReplicaRole::Follower,
                 leader: Some(NodeId(2)),
                 term,
                 voters: vec![NodeId(1), NodeId(2)],
@@ -238,12 +226,12 @@ mod tests {
                 confirmed_ms_ago: None,
             }],
         };
-        let (what, next) = ("full".to_owned(), "delete".to_owned());
-        let conditions = Conditions {
+        let (message, advice) = ("full".to_owned(), "delete".to_owned());
+        let conditions = ClusterProblems {
             unready: [(NodeId(2), "behind".to_owned())].into(),
-            warnings: vec![Warning { code: "memory-full", nodes: vec![NodeId(2)], what, next }],
+            warnings: vec![ClusterWarning { code: "memory-full", nodes: vec![NodeId(2)], message, advice }],
         };
-        let view = of_status(&status, &conditions, None, Some(364));
+        let view = status_to_wire(&status, &conditions, None, Some(364));
         let json = serde_json::to_value(view).expect("JSON");
         let expected = serde_json::json!({
             "cluster": "00000000000000000000000000000abc",
@@ -270,12 +258,12 @@ mod tests {
     }
 
     /// What n2 says of a shard that it leads.
-    fn leader() -> ReplicaFacts {
-        ReplicaFacts {
-            group: GroupId::first(ShardId(1)),
+    fn leader_report() -> ReplicaReport {
+        ReplicaReport {
+            group: GroupId::first_attempt(ShardId(1)),
             replica: ReplicaId::new(NodeId(2), 1),
-            role: Role::Leader,
-            leads: true,
+            role: ReplicaRole::Leader,
+            is_confirmed_leader: true,
             log_time: None,
             last: Some(7),
             applied: Some(6),
@@ -286,15 +274,15 @@ mod tests {
     }
 
     /// n2's own status.
-    fn reported() -> NodeFacts {
-        let leader = leader();
-        let follower = ReplicaFacts { role: Role::Follower, leads: false, ..leader.clone() };
-        NodeFacts {
+    fn peer_report() -> NodeReport {
+        let leader = leader_report();
+        let follower = ReplicaReport { role: ReplicaRole::Follower, is_confirmed_leader: false, ..leader.clone() };
+        NodeReport {
             node: NodeId(2),
             zone: "east".to_owned(),
             build: "0.1.0".to_owned(),
             heard_ms_ago: Some(12),
-            told_ms_ago: Some(700),
+            report_age_ms: Some(700),
             disk_free_bytes: 40,
             disk_total_bytes: 100,
             replicas: vec![leader, follower],
@@ -307,40 +295,35 @@ mod tests {
         let heard = NodeStatus {
             node: NodeId(2),
             phase: NodePhase::Draining,
-            peer: Address("b:7401".to_owned()),
+            peer: PeerAddress("b:7401".to_owned()),
             http: Some("http://b:7301".to_owned()),
             heard_ms_ago: Some(12),
             unreachable: None,
         };
-        let never = NodeStatus {
-            node: NodeId(3),
-            phase: NodePhase::Joining,
-            http: None,
-            heard_ms_ago: None,
-            ..heard.clone()
-        };
-        let status = Status {
+        let never =
+            NodeStatus { node: NodeId(3), phase: NodePhase::Joining, http: None, heard_ms_ago: None, ..heard.clone() };
+        let status = LocalClusterStatus {
             member: Some((ClusterId(0xabc), NodeId(1))),
             stopping: false,
-            map: Epoch(41),
+            map_version: MapEpoch(41),
             paused: false,
             nodes: vec![heard, never],
             shards: Vec::new(),
         };
-        let told = reported();
-        let untold = NodeFacts {
+        let told = peer_report();
+        let untold = NodeReport {
             node: NodeId(3),
             zone: String::new(),
             build: String::new(),
             heard_ms_ago: None,
-            told_ms_ago: None,
+            report_age_ms: None,
             disk_free_bytes: 0,
             disk_total_bytes: 0,
             replicas: Vec::new(),
             lag_entries: None,
         };
-        let conditions = Conditions::default();
-        let json = serde_json::to_value(of_nodes(&status, &[told.clone(), untold], &conditions));
+        let conditions = ClusterProblems::default();
+        let json = serde_json::to_value(nodes_to_wire(&status, &[told.clone(), untold], &conditions));
         let expected = serde_json::json!({
             "cluster": "00000000000000000000000000000abc", "node": 1, "age_ms": 0,
             "nodes": [{
@@ -357,27 +340,27 @@ mod tests {
         });
         assert_eq!(json.expect("JSON"), expected);
         // A silent node's shards may have other leaders by now.
-        let silent = NodeFacts { told_ms_ago: Some(60_000), ..told.clone() };
-        let unreachable = Some(Unreachable { for_ms: 5, why: "connection refused".to_owned() });
+        let silent = NodeReport { report_age_ms: Some(60_000), ..told.clone() };
+        let unreachable = Some(UnreachableReason { for_ms: 5, why: "connection refused".to_owned() });
         let dead = NodeStatus { unreachable, ..status.nodes[0].clone() };
         for (status, told) in [(&status.nodes[0], &silent), (&dead, &told)] {
-            let view = of_facts(status, told, &conditions);
+            let view = node_details_to_wire(status, told, &conditions);
             assert_eq!((view.replicas, view.leads), (Some(2), None));
         }
     }
 
     #[test]
-    fn a_hash_is_hexadecimal() {
-        let hash = of_hash(ShardHash { shard: ShardId(1), applied: None, hash: 0xff });
+    fn shard_hash_is_rendered_as_hex() {
+        let hash = hash_to_wire(ReplicaStateHash { shard: ShardId(1), applied: None, hash: 0xff });
         assert_eq!(hash.hash, "000000000000000000000000000000ff");
     }
 
     #[test]
     fn shard_route_names_its_location() {
         let slot = |number| steadfast_codec::types::Slot::new(number).expect("a slot");
-        let routing = Routing {
+        let routing = RoutingInfo {
             cluster: Some(ClusterId(0xabc)),
-            epoch: Epoch(4),
+            epoch: MapEpoch(4),
             age_ms: Some(30),
             nodes: vec![(NodeId(2), "http://b:7301".to_owned())],
             shards: vec![ShardRoute {
@@ -388,7 +371,7 @@ mod tests {
                 age_ms: Some(12),
             }],
         };
-        let shown = serde_json::to_value(of_routing(&routing)).expect("JSON");
+        let shown = serde_json::to_value(routing_to_wire(&routing)).expect("JSON");
         let shard = serde_json::json!({
             "id": 1, "slots": [[0, 2_730], [9, 9]], "replicas": [2, 1], "leader": 2, "age_ms": 12,
         });

@@ -14,97 +14,92 @@ use steadfast_cli::api::ops::text_or_base64;
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::pubsub::{Delivery, Interest, Subscriber, TooMany};
-use steadfast_state::commands::pattern::literal_prefix;
-use steadfast_state::entry::access::Rights;
-use steadfast_state::permissions::{Denied, Permission};
+use steadfast_raft::service::pubsub::{MessageDelivery, Subscriber, SubscriptionKind, SubscriptionLimitError};
+use steadfast_state::commands::glob::literal_prefix;
+use steadfast_state::entry::access::UserRights;
+use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use super::stream::{EventStream, Framing, Source};
-use crate::http::app::{App, Caller};
+use super::stream::{AdmittedEventStream, EventFraming, EventProducer};
+use crate::http::app::{HttpApp, HttpCaller};
 use crate::http::problem::{ErrorCode, no_cluster};
-use crate::http::query::{Name, Query};
-use crate::http::response::{Handled, json};
+use crate::http::query::{QueryParam, QueryParams};
+use crate::http::response::{HttpHandlerResult, json_response};
 use crate::http::{auth, body};
 
-/// Sends a message.
-pub(in crate::http) async fn publish(app: &App, _: &Caller, request: Request) -> Handled {
+pub(in crate::http) async fn handle_publish(app: &HttpApp, _: &HttpCaller, request: Request) -> HttpHandlerResult {
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;
-    let query = Query::parse(&head.uri, &[Name::Channel, Name::Timeout])?;
+    let query = QueryParams::parse(&head.uri, &[QueryParam::Channel, QueryParam::Timeout])?;
     let deadline = Instant::now() + query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
-    let refuse =
-        |detail| ErrorCode::BadParameter.with_hint(detail, "POST /v1/publish?channel=news");
-    let channel = query.get(Name::Channel).ok_or_else(|| refuse("no channel given".into()))?;
+    let refuse = |detail| ErrorCode::BadParameter.with_hint(detail, "POST /v1/publish?channel=news");
+    let channel = query.get(QueryParam::Channel).ok_or_else(|| refuse("no channel given".into()))?;
     body::check_length(&head.headers, limits::VALUE_BYTES_MAX)?;
-    app.node.cluster().ok_or_else(no_cluster)?;
-    let message = body::read(body, limits::VALUE_BYTES_MAX, deadline).await?;
-    permit(&app.node, &Permission::PUBLISH, channel.as_bytes())?;
-    let published = app.node.publish(Interest::Channel, channel.as_bytes(), &message).await;
+    app.node.cluster_id().ok_or_else(no_cluster)?;
+    let message = body::read_body(body, limits::VALUE_BYTES_MAX, deadline).await?;
+    check_channel_access(&app.node, &CommandPermission::PUBLISH, channel.as_bytes())?;
+    let published = app.node.publish(SubscriptionKind::Channel, channel.as_bytes(), &message).await;
     let local_subscribers = published.map_err(|error| refuse(error.to_string()))?;
-    Ok(json(StatusCode::OK, &PublishAnswer { local_subscribers }))
+    Ok(json_response(StatusCode::OK, &PublishAnswer { local_subscribers }))
 }
 
-/// Streams messages.
-pub(in crate::http) fn subscribe(app: &App, caller: &Caller, request: &Request) -> Handled {
-    let query = Query::parse(request.uri(), &[Name::Channels, Name::Patterns])?;
-    let stream = EventStream::admit(request.headers(), &caller.draining)?;
-    let subscription = Subscription::open(&app.node, &query, stream.framing)?;
-    Ok(stream.respond(subscription.notice(ChannelEventKind::Subscribed, None), subscription))
+pub(in crate::http) fn handle_subscribe(app: &HttpApp, caller: &HttpCaller, request: &Request) -> HttpHandlerResult {
+    let query = QueryParams::parse(request.uri(), &[QueryParam::Channels, QueryParam::Patterns])?;
+    let stream = AdmittedEventStream::admit(request.headers(), &caller.draining)?;
+    let subscription = HttpSubscription::open(&app.node, &query, stream.framing)?;
+    Ok(stream.respond(subscription.encode_notice(ChannelEventKind::Subscribed, None), subscription))
 }
 
-fn permit(node: &Node, permission: &Permission, channel: &[u8]) -> Result<(), Box<Problem>> {
-    node.permit(|rights| rights.check(permission, [channel]))
+fn check_channel_access(node: &Node, permission: &CommandPermission, channel: &[u8]) -> Result<(), Box<Problem>> {
+    node.authorize(|rights| rights.check_access(permission, [channel]))
         .map(drop)
         .map_err(|denied| ErrorCode::Forbidden.with_detail(denied.to_string()))
 }
 
-struct Subscription {
+struct HttpSubscription {
     /// Acts for the client: each message is checked against the rights that it has by then.
     node: Node,
     subscriber: Subscriber,
     /// Notified when the subscriber is too far behind.
     dropped: Arc<Notify>,
-    framing: Framing,
-    unsent: Option<Payload>,
+    framing: EventFraming,
+    unsent: Option<UnsentPayload>,
 }
 
 /// The rest of a message whose event has begun.
-struct Payload {
+struct UnsentPayload {
     bytes: Bytes,
     is_text: bool,
 }
 
-impl Subscription {
-    fn open(node: &Node, query: &Query<'_>, framing: Framing) -> Result<Self, Box<Problem>> {
-        let refuse = |detail| {
-            ErrorCode::BadParameter
-                .with_hint(detail, "GET /v1/subscribe?channel=news&pattern=chat.*")
-        };
-        if query.get(Name::Channels).or(query.get(Name::Patterns)).is_none() {
+impl HttpSubscription {
+    fn open(node: &Node, query: &QueryParams<'_>, framing: EventFraming) -> Result<Self, Box<Problem>> {
+        let refuse =
+            |detail| ErrorCode::BadParameter.with_hint(detail, "GET /v1/subscribe?channel=news&pattern=chat.*");
+        if query.get(QueryParam::Channels).or(query.get(QueryParam::Patterns)).is_none() {
             return Err(refuse("no channel or pattern given".to_owned()));
         }
-        node.cluster().ok_or_else(no_cluster)?;
-        for channel in query.all(Name::Channels) {
-            permit(node, &Permission::SUBSCRIBE, channel.as_bytes())?;
+        node.cluster_id().ok_or_else(no_cluster)?;
+        for channel in query.get_all(QueryParam::Channels) {
+            check_channel_access(node, &CommandPermission::SUBSCRIBE, channel.as_bytes())?;
         }
-        for pattern in query.all(Name::Patterns) {
-            let permission = Permission { name: "PSUBSCRIBE", ..Permission::SUBSCRIBE };
-            permit(node, &permission, literal_prefix(pattern.as_bytes()))?;
+        for pattern in query.get_all(QueryParam::Patterns) {
+            let permission = CommandPermission { name: "PSUBSCRIBE", ..CommandPermission::SUBSCRIBE };
+            check_channel_access(node, &permission, literal_prefix(pattern.as_bytes()))?;
         }
         let dropped = Arc::new(Notify::new());
         let notify = Arc::clone(&dropped);
-        let mut subscriber = node.subscriber(move || notify.notify_one());
+        let mut subscriber = node.new_subscriber(move || notify.notify_one());
         for (name, interest) in
-            [(Name::Channels, Interest::Channel), (Name::Patterns, Interest::Pattern)]
+            [(QueryParam::Channels, SubscriptionKind::Channel), (QueryParam::Patterns, SubscriptionKind::Pattern)]
         {
-            let names = || query.all(name).map(str::as_bytes);
-            subscriber.check(interest, names()).map_err(|error| match error {
-                TooMany::Name(_) | TooMany::Each | TooMany::PatternsEach => {
-                    refuse(error.to_string())
-                }
-                TooMany::All => {
+            let names = || query.get_all(name).map(str::as_bytes);
+            subscriber.check_limits(interest, names()).map_err(|error| match error {
+                SubscriptionLimitError::Name(_)
+                | SubscriptionLimitError::PerSubscriber
+                | SubscriptionLimitError::PatternsPerSubscriber => refuse(error.to_string()),
+                SubscriptionLimitError::PerNode => {
                     let hint = "subscribe on another node";
                     ErrorCode::Overloaded.with_hint(error.to_string(), hint)
                 }
@@ -115,26 +110,23 @@ impl Subscription {
     }
 
     /// Returns the client's rights, if they still allow the subscription.
-    fn check_rights(&mut self) -> Result<Option<Rights>, Denied> {
-        let rights = self.node.rights()?;
-        self.subscriber.permit(rights.as_ref())?;
+    fn check_rights(&mut self) -> Result<Option<UserRights>, AccessDenied> {
+        let rights = self.node.caller_rights()?;
+        self.subscriber.reauthorize(rights.as_ref())?;
         Ok(rights)
     }
 
-    fn notice(&self, kind: ChannelEventKind, reason: Option<String>) -> Vec<u8> {
+    fn encode_notice(&self, kind: ChannelEventKind, reason: Option<String>) -> Vec<u8> {
         self.framing.encode(None, &ChannelEvent { kind, reason, ..ChannelEvent::default() })
     }
 
     /// Takes the next message and writes its event up to the payload's opening quote. All messages
     /// pass through here.
-    fn begin_message(&mut self, out: &mut Vec<u8>) -> Option<Payload> {
+    fn begin_message(&mut self, out: &mut Vec<u8>) -> Option<UnsentPayload> {
         let rights = self.check_rights().ok()?;
-        let Delivery { message, pattern } = loop {
-            let next = self.subscriber.take(1).first()?;
-            if rights
-                .as_ref()
-                .is_none_or(|it| it.may_receive(&next.message.channel, &next.message.payload))
-            {
+        let MessageDelivery { message, pattern } = loop {
+            let next = self.subscriber.take_messages(1).first()?;
+            if rights.as_ref().is_none_or(|it| it.may_receive(&next.message.channel, &next.message.payload)) {
                 break next;
             }
         };
@@ -146,16 +138,16 @@ impl Subscription {
         out.extend_from_slice(self.framing.delimiters().0);
         out.extend_from_slice(object.strip_suffix(b"}").expect("it is an object"));
         out.extend_from_slice(if is_text { b",\"message\":\"" } else { b",\"message64\":\"" });
-        Some(Payload { bytes: message.payload.clone(), is_text })
+        Some(UnsentPayload { bytes: message.payload.clone(), is_text })
     }
 
     /// Encodes a chunk of the messages that wait. It is empty if none does.
-    fn encode_waiting(&mut self) -> Vec<u8> {
+    fn encode_queued(&mut self) -> Vec<u8> {
         let mut chunk = Vec::new();
         while chunk.len() < limits::EVENT_CHUNK_BYTES
             && let Some(mut payload) = self.unsent.take().or_else(|| self.begin_message(&mut chunk))
         {
-            payload.encode_piece(&mut chunk);
+            payload.encode_chunk(&mut chunk);
             if payload.bytes.is_empty() {
                 chunk.extend_from_slice(b"\"}");
                 chunk.extend_from_slice(self.framing.delimiters().1);
@@ -167,9 +159,9 @@ impl Subscription {
     }
 }
 
-impl Payload {
+impl UnsentPayload {
     /// Moves a piece into a JSON string: whole characters, or whole groups of three bytes for base64.
-    fn encode_piece(&mut self, out: &mut Vec<u8>) {
+    fn encode_chunk(&mut self, out: &mut Vec<u8>) {
         let mut piece = &self.bytes[..self.bytes.len().min(limits::EVENT_CHUNK_BYTES / 4 * 3)];
         if self.is_text {
             let text = piece.utf8_chunks().next().map_or("", |chunk| chunk.valid());
@@ -183,10 +175,10 @@ impl Payload {
     }
 }
 
-impl Source for Subscription {
-    async fn chunk(&mut self) -> Result<Vec<u8>, String> {
+impl EventProducer for HttpSubscription {
+    async fn next_chunk(&mut self) -> Result<Vec<u8>, String> {
         loop {
-            let chunk = self.encode_waiting();
+            let chunk = self.encode_queued();
             if !chunk.is_empty() {
                 return Ok(chunk);
             }
@@ -198,7 +190,7 @@ impl Source for Subscription {
                 }
                 () = self.subscriber.messages_ready() => {}
                 () = sleep(limits::SUBSCRIBER_PING_INTERVAL) => {
-                    return Ok(self.notice(ChannelEventKind::Ping, None));
+                    return Ok(self.encode_notice(ChannelEventKind::Ping, None));
                 }
             }
         }
@@ -208,8 +200,8 @@ impl Source for Subscription {
         self.unsent.is_none()
     }
 
-    fn end(self, reason: String) -> Vec<u8> {
-        self.notice(ChannelEventKind::End, Some(reason))
+    fn final_chunk(self, reason: String) -> Vec<u8> {
+        self.encode_notice(ChannelEventKind::End, Some(reason))
     }
 }
 
@@ -217,33 +209,31 @@ impl Source for Subscription {
 mod tests {
     use axum::http::{HeaderMap, Uri};
     use http_body_util::BodyExt;
-    use steadfast_state::entry::access::Grant;
+    use steadfast_state::entry::access::RoleGrant;
     use tokio::sync::watch;
 
     use super::*;
-    use crate::access::edit::Edit;
-    use crate::access::tests::edit;
+    use crate::access::edit::AclChange;
+    use crate::access::tests::change_acl;
     use crate::http::fixture::with_connection;
-    use crate::listener::{Draining, ShutdownPhase};
+    use crate::listener::{DrainSignal, ShutdownPhase};
     use crate::resp::tests::with_node;
 
-    fn subscription(node: &Node) -> Subscription {
+    fn open_subscription(node: &Node) -> HttpSubscription {
         let uri = Uri::from_static("/?channel=news");
-        let query = Query::parse(&uri, &[Name::Channels]).unwrap();
-        Subscription::open(node, &query, Framing::Lines).unwrap()
+        let query = QueryParams::parse(&uri, &[QueryParam::Channels]).unwrap();
+        HttpSubscription::open(node, &query, EventFraming::Ndjson).unwrap()
     }
 
     #[test]
     fn subscription_finishes_a_large_message_before_it_ends() {
         with_node(1, async |node| {
-            for message in
-                [vec![], "\u{20ac}\n\"\u{e9}".repeat(20_000).into_bytes(), vec![255; 100_001]]
-            {
+            for message in [vec![], "\u{20ac}\n\"\u{e9}".repeat(20_000).into_bytes(), vec![255; 100_001]] {
                 let phase = watch::Sender::default();
-                let draining = Draining::new(phase.subscribe(), None);
-                let stream = EventStream::admit(&HeaderMap::new(), &draining).unwrap();
-                let mut body = stream.respond(Vec::new(), subscription(&node)).into_body();
-                node.publish(Interest::Channel, b"news", &message).await.unwrap();
+                let draining = DrainSignal::new(phase.subscribe(), None);
+                let stream = AdmittedEventStream::admit(&HeaderMap::new(), &draining).unwrap();
+                let mut body = stream.respond(Vec::new(), open_subscription(&node)).into_body();
+                node.publish(SubscriptionKind::Channel, b"news", &message).await.unwrap();
                 let mut all = Vec::new();
                 while let Some(frame) = body.frame().await {
                     let chunk = frame.unwrap().into_data().unwrap();
@@ -265,25 +255,24 @@ mod tests {
     #[test]
     fn subscription_that_is_not_read_ends_with_a_reason() {
         with_node(1, async |node| {
-            let mut subscription = subscription(&node);
-            assert_eq!(subscription.chunk().await.unwrap(), b"{\"type\":\"ping\"}\n");
+            let mut subscription = open_subscription(&node);
+            assert_eq!(subscription.next_chunk().await.unwrap(), b"{\"type\":\"ping\"}\n");
             let message = vec![7; limits::VALUE_BYTES_MAX];
             for _ in 0..=limits::UNREAD_BYTES_MAX / message.len() {
-                node.publish(Interest::Channel, b"news", &message).await.unwrap();
+                node.publish(SubscriptionKind::Channel, b"news", &message).await.unwrap();
             }
-            assert!(subscription.chunk().await.unwrap_err().contains("too slowly"));
+            assert!(subscription.next_chunk().await.unwrap_err().contains("too slowly"));
         });
     }
 
     #[test]
     fn subscription_ends_when_its_user_loses_the_command() {
         with_connection(1, async |connection| {
-            let stream =
-                connection.begin(Some("writer"), "GET /v1/subscribe?channel=app:a", "").await;
+            let stream = connection.send_request(Some("writer"), "GET /v1/subscribe?channel=app:a", "").await;
             let (channels, commands) = (vec!["app:".to_owned()], vec!["+publish".to_owned()]);
-            let less = Edit::SetRole("writer", Grant { channels, commands, ..Grant::default() });
-            edit(&connection.app.gate, &connection.app.node, &less).await.unwrap();
-            connection.ask("admin", "POST /v1/publish?channel=app:a", "secret").await;
+            let less = AclChange::SetRole("writer", RoleGrant { channels, commands, ..RoleGrant::default() });
+            change_acl(&connection.app.authenticator, &connection.app.node, &less).await.unwrap();
+            connection.request_text("admin", "POST /v1/publish?channel=app:a", "secret").await;
             let mut body = stream.into_body();
             for expected in ["subscribed", "end"] {
                 let chunk = body.frame().await.unwrap().unwrap().into_data().unwrap();

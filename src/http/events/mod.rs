@@ -8,8 +8,8 @@ use steadfast_cli::api::channel::{ChannelEvent, ChannelEventKind};
 use steadfast_cli::api::problem::Problem;
 use steadfast_cli::api::watch::{WatchEvent, WatchEventKind};
 
-use self::stream::Framing;
-use super::route::Route;
+use self::stream::EventFraming;
+use super::route::HttpRoute;
 
 pub(super) mod channels;
 pub(super) mod stream;
@@ -17,43 +17,41 @@ pub(super) mod watch;
 
 /// Keeps a browser's `EventSource` alive. It reconnects after a stream has ended, but gives up for
 /// good at any status other than 200. So a transient failure is sent as a stream that ends at once.
-pub(super) enum Reconnect {
+pub(super) enum SseReconnect {
     /// A watch, and the position that it asked for, if any.
     Watch(String),
     Subscription,
 }
 
-impl Reconnect {
-    /// Returns one for a request for server-sent events.
-    pub(super) fn of(route: &Route, request: &Request) -> Option<Self> {
-        let is_server_sent = || Framing::accepted(request.headers()) == Framing::ServerSent;
+impl SseReconnect {
+    pub(super) fn for_request(route: &HttpRoute, request: &Request) -> Option<Self> {
+        let is_server_sent = || EventFraming::from_accept_header(request.headers()) == EventFraming::ServerSent;
         match route.name {
             "watch" if is_server_sent() => {
-                Some(Self::Watch(watch::position(request.uri(), request.headers())))
+                Some(Self::Watch(watch::requested_position(request.uri(), request.headers())))
             }
             "subscribe" if is_server_sent() => Some(Self::Subscription),
             _ => None,
         }
     }
 
-    /// Returns the response that replaces a problem, unless a retry would meet it again.
-    pub(super) fn instead_of(self, problem: &Problem) -> Option<Response> {
+    /// Returns the response that replaces a problem, unless a retry would fail too.
+    pub(super) fn response_for_problem(self, problem: &Problem) -> Option<Response> {
         if !matches!(problem.status, 429 | 503) {
             return None;
         }
-        let (framing, reason) = (Framing::ServerSent, Some(problem.detail.clone()));
+        let (framing, reason) = (EventFraming::ServerSent, Some(problem.detail.clone()));
         // Without an id, so that the browser keeps its last one.
         let event = match self {
             Self::Watch(position) => {
                 let kind = WatchEventKind::End;
-                framing
-                    .encode(None, &WatchEvent { kind, reason, position, ..WatchEvent::default() })
+                framing.encode(None, &WatchEvent { kind, reason, position, ..WatchEvent::default() })
             }
             Self::Subscription => {
                 let kind = ChannelEventKind::End;
                 framing.encode(None, &ChannelEvent { kind, reason, ..ChannelEvent::default() })
             }
         };
-        Some(framing.response(event.into()))
+        Some(framing.stream_response(event.into()))
     }
 }

@@ -20,61 +20,56 @@ use steadfast_codec::limits;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::http::problem::ErrorCode;
-use crate::listener::Draining;
+use crate::listener::DrainSignal;
 
-/// The media type of server-sent events.
 pub(in crate::http) const EVENT_STREAM: &str = "text/event-stream";
 
 static STREAMS: Semaphore = Semaphore::const_new(limits::EVENT_STREAMS_MAX);
 
-/// How events are delimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Framing {
+pub(super) enum EventFraming {
     ServerSent,
-    Lines,
+    Ndjson,
 }
 
-/// Where the events of a stream come from.
-pub(super) trait Source: Send + 'static {
+pub(super) trait EventProducer: Send + 'static {
     /// Waits for the next chunk, or returns why there is none. Cancelling the call loses nothing.
-    fn chunk(&mut self) -> impl Future<Output = Result<Vec<u8>, String>> + Send;
+    fn next_chunk(&mut self) -> impl Future<Output = Result<Vec<u8>, String>> + Send;
 
     /// Whether the last chunk ended with a whole event.
     fn is_between_events(&self) -> bool {
         true
     }
 
-    /// Returns the last chunk.
-    fn end(self, reason: String) -> Vec<u8>;
+    fn final_chunk(self, reason: String) -> Vec<u8>;
 }
 
-/// A stream that was admitted and has not begun.
-pub(super) struct EventStream {
-    pub(super) framing: Framing,
-    draining: Draining,
+pub(super) struct AdmittedEventStream {
+    pub(super) framing: EventFraming,
+    draining: DrainSignal,
     _permit: SemaphorePermit<'static>,
 }
 
-impl Framing {
-    pub(super) fn accepted(headers: &HeaderMap) -> Self {
+impl EventFraming {
+    pub(super) fn from_accept_header(headers: &HeaderMap) -> Self {
         let values = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
         let mut types = values.flat_map(|value| value.split([',', ';']));
         let is_named = types.any(|it| it.trim().eq_ignore_ascii_case(EVENT_STREAM));
-        if is_named { Self::ServerSent } else { Self::Lines }
+        if is_named { Self::ServerSent } else { Self::Ndjson }
     }
 
     /// Returns what comes before and after the JSON of an event.
     pub(super) fn delimiters(self) -> (&'static [u8], &'static [u8]) {
         match self {
             Self::ServerSent => (b"data: ", b"\n\n"),
-            Self::Lines => (b"", b"\n"),
+            Self::Ndjson => (b"", b"\n"),
         }
     }
 
-    pub(super) fn response(self, body: Body) -> Response {
+    pub(super) fn stream_response(self, body: Body) -> Response {
         let media = match self {
             Self::ServerSent => EVENT_STREAM,
-            Self::Lines => NDJSON,
+            Self::Ndjson => NDJSON,
         };
         let mut response = Response::new(body);
         let headers = response.headers_mut();
@@ -97,33 +92,33 @@ impl Framing {
     }
 }
 
-impl EventStream {
-    pub(super) fn admit(headers: &HeaderMap, draining: &Draining) -> Result<Self, Box<Problem>> {
+impl AdmittedEventStream {
+    pub(super) fn admit(headers: &HeaderMap, draining: &DrainSignal) -> Result<Self, Box<Problem>> {
         let _permit = STREAMS.try_acquire().map_err(|_none_left| {
             let detail = format!("{} event streams are already open", limits::EVENT_STREAMS_MAX);
             let hint = "close one, or use another node";
             ErrorCode::Overloaded.with_hint(detail, hint)
         })?;
-        Ok(Self { framing: Framing::accepted(headers), draining: draining.clone(), _permit })
+        Ok(Self { framing: EventFraming::from_accept_header(headers), draining: draining.clone(), _permit })
     }
 
-    pub(super) fn respond(self, first: Vec<u8>, source: impl Source) -> Response {
+    pub(super) fn respond(self, first: Vec<u8>, source: impl EventProducer) -> Response {
         let framing = self.framing;
         let rest = stream::unfold(Some((self, source)), |open| async move {
             let (mut stream, mut source) = open?;
             let chunk = tokio::select! {
                 biased;
-                () = stream.draining.begun(), if source.is_between_events() => {
+                () = stream.draining.wait(), if source.is_between_events() => {
                     Err("the node or the connection is closing".to_owned())
                 }
-                chunk = source.chunk() => chunk,
+                chunk = source.next_chunk() => chunk,
             };
             Some(match chunk {
                 Ok(chunk) => (chunk, Some((stream, source))),
-                Err(reason) => (source.end(reason), None),
+                Err(reason) => (source.final_chunk(reason), None),
             })
         });
         let chunks = stream::iter([first]).chain(rest).map(Ok::<_, Infallible>);
-        framing.response(Body::from_stream(chunks))
+        framing.stream_response(Body::from_stream(chunks))
     }
 }

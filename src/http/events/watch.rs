@@ -9,78 +9,78 @@ use steadfast_cli::api::watch::{WatchEvent, WatchEventKind};
 use steadfast_codec::limits;
 use steadfast_raft::node::api::RequestError;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::watch::{Item, Watch, WatchError};
-use steadfast_state::keyspace::event::{Effect, Event};
+use steadfast_raft::service::watch::{OpenWatchError, PrefixWatch, WatchItem};
+use steadfast_state::keyspace::event::{KeyEffect, KeyEvent};
 use tokio::time::Instant;
 
-use super::stream::{EventStream, Framing, Source};
-use crate::http::app::{App, Caller};
-use crate::http::problem::{ErrorCode, RequestKind, request_error};
-use crate::http::query::{Name, Query};
-use crate::http::response::Handled;
+use super::stream::{AdmittedEventStream, EventFraming, EventProducer};
+use crate::http::app::{HttpApp, HttpCaller};
+use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use crate::http::query::{QueryParam, QueryParams};
+use crate::http::response::HttpHandlerResult;
 
-const KNOWN: [Name; 4] = [Name::After, Name::Prefix, Name::Prefix64, Name::Timeout];
+const KNOWN_PARAMETERS: [QueryParam; 4] =
+    [QueryParam::After, QueryParam::Prefix, QueryParam::Prefix64, QueryParam::Timeout];
 
-struct Watcher {
-    watch: Watch,
-    framing: Framing,
+struct WatchEventProducer {
+    watch: PrefixWatch,
+    framing: EventFraming,
 }
 
-/// Streams changes of keys.
-pub(in crate::http) async fn serve(app: &App, caller: &Caller, request: Request) -> Handled {
+pub(in crate::http) async fn handle_watch(app: &HttpApp, caller: &HttpCaller, request: Request) -> HttpHandlerResult {
     let (head, _body) = request.into_parts();
-    let query = Query::parse(&head.uri, &KNOWN)?;
-    let prefix = query.bytes(Name::Prefix, Name::Prefix64)?.unwrap_or_default();
+    let query = QueryParams::parse(&head.uri, &KNOWN_PARAMETERS)?;
+    let prefix = query.parse_bytes_param(QueryParam::Prefix, QueryParam::Prefix64)?.unwrap_or_default();
     let deadline = Instant::now() + query.timeout(limits::READ_TIMEOUT_DEFAULT)?;
     // A stream that failed to open has ended with an empty position.
-    let after = after(&query, &head.headers).filter(|after| !after.is_empty());
-    let stream = EventStream::admit(&head.headers, &caller.draining)?;
+    let after = resume_position(&query, &head.headers).filter(|after| !after.is_empty());
+    let stream = AdmittedEventStream::admit(&head.headers, &caller.draining)?;
     let watch = app.node.watch(prefix, after.as_deref(), deadline).await;
-    let watch = watch.map_err(|error| refusal(error, &app.node))?;
-    let watcher = Watcher { watch, framing: stream.framing };
+    let watch = watch.map_err(|error| watch_error_to_problem(error, &app.node))?;
+    let watcher = WatchEventProducer { watch, framing: stream.framing };
     Ok(stream.respond(watcher.render(None), watcher))
 }
 
 /// Returns the position after which a request resumes.
-fn after(query: &Query<'_>, headers: &HeaderMap) -> Option<String> {
+fn resume_position(query: &QueryParams<'_>, headers: &HeaderMap) -> Option<String> {
     // A browser reconnects to the same URL, so the header is the newer of the two.
     let last_id = headers.get("last-event-id").filter(|id| !id.is_empty());
     let last_id = last_id.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
-    last_id.or_else(|| query.get(Name::After).map(str::to_owned))
+    last_id.or_else(|| query.get(QueryParam::After).map(str::to_owned))
 }
 
 /// Returns the position that a request asks for, or an empty one.
-pub(super) fn position(uri: &Uri, headers: &HeaderMap) -> String {
-    Query::parse(uri, &KNOWN).ok().and_then(|query| after(&query, headers)).unwrap_or_default()
+pub(super) fn requested_position(uri: &Uri, headers: &HeaderMap) -> String {
+    QueryParams::parse(uri, &KNOWN_PARAMETERS)
+        .ok()
+        .and_then(|query| resume_position(&query, headers))
+        .unwrap_or_default()
 }
 
-fn refusal(error: WatchError, node: &Node) -> Box<Problem> {
+fn watch_error_to_problem(error: OpenWatchError, node: &Node) -> Box<Problem> {
     match error {
-        WatchError::BadPosition => {
+        OpenWatchError::BadPosition => {
             let hint = "send the position of an event unchanged, or watch without one and read the keys again";
             ErrorCode::BadParameter.with_hint(error.to_string(), hint)
         }
-        WatchError::Unavailable(refusal) => {
-            request_error(&RequestError::NotApplied(refusal), RequestKind::Read, &node.status())
+        OpenWatchError::Unavailable(refusal) => {
+            request_error_to_problem(&RequestError::NotApplied(refusal), ReadOrWrite::Read, &node.status())
         }
     }
 }
 
-impl Watcher {
-    /// Turns what the watch has just yielded into bytes.
-    fn render(&self, item: Option<Item>) -> Vec<u8> {
+impl WatchEventProducer {
+    fn render(&self, item: Option<WatchItem>) -> Vec<u8> {
         let blank = WatchEvent::default();
         self.encode(match item {
             None => WatchEvent { kind: WatchEventKind::Progress, ..blank },
-            Some(Item::Gap(shard)) => {
-                WatchEvent { kind: WatchEventKind::Gap, shard: Some(shard.0), ..blank }
-            }
-            Some(Item::Event(shard, Event { key, effect, operation, revision })) => {
+            Some(WatchItem::Gap(shard)) => WatchEvent { kind: WatchEventKind::Gap, shard: Some(shard.0), ..blank },
+            Some(WatchItem::Event(shard, KeyEvent { key, effect, operation, revision })) => {
                 let kind = match effect {
-                    Effect::Put { .. } => WatchEventKind::Put,
-                    Effect::Deleted | Effect::Emptied => WatchEventKind::Delete,
-                    Effect::Expired => WatchEventKind::Expired,
-                    Effect::Evicted => WatchEventKind::Evicted,
+                    KeyEffect::Put { .. } => WatchEventKind::Put,
+                    KeyEffect::Deleted | KeyEffect::Emptied => WatchEventKind::Delete,
+                    KeyEffect::Expired => WatchEventKind::Expired,
+                    KeyEffect::Evicted => WatchEventKind::Evicted,
                 };
                 let (key, key64) = text_or_base64(key.as_bytes());
                 let operation = (!operation.is_empty()).then(|| operation.into_owned());
@@ -96,9 +96,9 @@ impl Watcher {
     }
 }
 
-impl Source for Watcher {
-    async fn chunk(&mut self) -> Result<Vec<u8>, String> {
-        self.watch.permit().map_err(|denied| denied.to_string())?;
+impl EventProducer for WatchEventProducer {
+    async fn next_chunk(&mut self) -> Result<Vec<u8>, String> {
+        self.watch.authorize().map_err(|denied| denied.to_string())?;
         let first = self.watch.next().await.map_err(|stalled| stalled.to_string())?;
         let mut chunk = self.render(first);
         while chunk.len() < limits::EVENT_CHUNK_BYTES
@@ -109,7 +109,7 @@ impl Source for Watcher {
         Ok(chunk)
     }
 
-    fn end(self, reason: String) -> Vec<u8> {
+    fn final_chunk(self, reason: String) -> Vec<u8> {
         let (kind, reason) = (WatchEventKind::End, Some(reason));
         self.encode(WatchEvent { kind, reason, ..WatchEvent::default() })
     }

@@ -12,91 +12,84 @@ use steadfast_state::entry::request::Predicate;
 
 use crate::http::problem::ErrorCode;
 
-/// The ETag in a write's condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Tag {
+enum WriteEtag {
     /// `*`: any version.
     Any,
     /// `"7"`: this one.
     Is(Revision),
 }
 
-/// The ETags in a read's condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Tags {
+pub(super) enum ReadEtags {
     /// `*`: any version.
     Any,
     /// Those of the listed tags that are ours.
-    Of(Vec<Revision>),
+    OneOf(Vec<Revision>),
 }
 
-/// The conditions of a read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Versions {
-    /// `If-Match`.
-    pub(super) wanted: Option<Tags>,
-    /// `If-None-Match`.
-    pub(super) known: Option<Tags>,
+pub(super) struct ReadPreconditions {
+    pub(super) if_match: Option<ReadEtags>,
+    pub(super) if_none_match: Option<ReadEtags>,
 }
 
-/// Returns what must hold for a key that is stored.
-pub(super) fn of_put(headers: &HeaderMap) -> Result<Option<Predicate>, Box<Problem>> {
+pub(super) fn put_condition(headers: &HeaderMap) -> Result<Option<Predicate>, Box<Problem>> {
     let only = "a write accepts only If-None-Match: *, meaning that the key must not exist";
     let both = "If-Match and If-None-Match contradict each other";
-    match (tag(headers, &IF_MATCH)?, tag(headers, &IF_NONE_MATCH)?) {
+    match (parse_write_etag(headers, &IF_MATCH)?, parse_write_etag(headers, &IF_NONE_MATCH)?) {
         (None, None) => Ok(None),
-        (Some(tag), None) => Ok(Some(tag.present())),
-        (None, Some(Tag::Any)) => Ok(Some(Predicate::Absent)),
-        (None, Some(Tag::Is(_))) => {
-            Err(refuse(only, "send If-None-Match: *, or an ETag in If-Match"))
+        (Some(tag), None) => Ok(Some(tag.to_if_match_condition())),
+        (None, Some(WriteEtag::Any)) => Ok(Some(Predicate::Absent)),
+        (None, Some(WriteEtag::Is(_))) => {
+            Err(bad_condition_error(only, "send If-None-Match: *, or an ETag in If-Match"))
         }
-        (Some(_), Some(_)) => Err(refuse(both, "send one of them")),
+        (Some(_), Some(_)) => Err(bad_condition_error(both, "send one of them")),
     }
 }
 
-/// Returns what must hold for a key that is removed.
-pub(super) fn of_delete(headers: &HeaderMap) -> Result<Option<Predicate>, Box<Problem>> {
+pub(super) fn delete_condition(headers: &HeaderMap) -> Result<Option<Predicate>, Box<Problem>> {
     if headers.contains_key(IF_NONE_MATCH) {
         let detail = "If-None-Match applies to GET and PUT, not DELETE";
-        return Err(refuse(detail, "omit it, or send an ETag in If-Match"));
+        return Err(bad_condition_error(detail, "omit it, or send an ETag in If-Match"));
     }
-    Ok(tag(headers, &IF_MATCH)?.map(Tag::present))
+    Ok(parse_write_etag(headers, &IF_MATCH)?.map(WriteEtag::to_if_match_condition))
 }
 
 /// Returns a read's conditions. curl sends `If-None-Match: ""` when it has no ETag yet.
-pub(super) fn of_read(headers: &HeaderMap) -> Result<Versions, Box<Problem>> {
+pub(super) fn read_preconditions(headers: &HeaderMap) -> Result<ReadPreconditions, Box<Problem>> {
     let has_none = headers.get_all(IF_NONE_MATCH).iter().all(|tag| tag == "\"\"");
-    Ok(Versions {
-        wanted: tags(headers, &IF_MATCH, false)?,
-        known: if has_none { None } else { tags(headers, &IF_NONE_MATCH, true)? },
+    Ok(ReadPreconditions {
+        if_match: parse_read_etags(headers, &IF_MATCH, false)?,
+        if_none_match: if has_none { None } else { parse_read_etags(headers, &IF_NONE_MATCH, true)? },
     })
 }
 
-/// Reads one of the two headers of a read. Whether weak tags count is for the header to say.
-fn tags(
+/// Parses one of a read's two headers. `weak_count`: whether weak tags match.
+fn parse_read_etags(
     headers: &HeaderMap,
     name: &HeaderName,
     weak_count: bool,
-) -> Result<Option<Tags>, Box<Problem>> {
+) -> Result<Option<ReadEtags>, Box<Problem>> {
     if !headers.contains_key(name) {
         return Ok(None);
     }
     let mut found = Vec::new();
     for value in headers.get_all(name) {
         if value.as_bytes().trim_ascii() == b"*" {
-            return Ok(Some(Tags::Any));
+            return Ok(Some(ReadEtags::Any));
         }
-        if !push_tags(value.as_bytes(), weak_count, &mut found) {
+        if !parse_etag_list(value.as_bytes(), weak_count, &mut found) {
             let value = value.as_bytes().escape_ascii();
             let detail = format!("{name}: {value} is neither * nor a list of ETags");
-            return Err(refuse(&detail, "send ETags unchanged, with their quotes"));
+            return Err(bad_condition_error(&detail, "send ETags unchanged, with their quotes"));
         }
     }
-    Ok(Some(Tags::Of(found)))
+    Ok(Some(ReadEtags::OneOf(found)))
 }
 
 /// Adds those tags of a list that are ours. Returns whether it is a list of tags.
-fn push_tags(mut list: &[u8], weak_count: bool, found: &mut Vec<Revision>) -> bool {
+fn parse_etag_list(mut list: &[u8], weak_count: bool, found: &mut Vec<Revision>) -> bool {
     loop {
         list = list.trim_ascii_start();
         let Some(&first) = list.first() else { return true };
@@ -108,7 +101,7 @@ fn push_tags(mut list: &[u8], weak_count: bool, found: &mut Vec<Revision>) -> bo
         let Some(tag) = weak.unwrap_or(list).strip_prefix(b"\"") else { return false };
         let Some(end) = tag.iter().position(|byte| *byte == b'"') else { return false };
         if weak_count || weak.is_none() {
-            found.extend(revision(&tag[..end]));
+            found.extend(parse_revision(&tag[..end]));
         }
         list = tag[end + 1..].trim_ascii_start();
         if list.first().is_some_and(|next| *next != b',') {
@@ -118,31 +111,31 @@ fn push_tags(mut list: &[u8], weak_count: bool, found: &mut Vec<Revision>) -> bo
 }
 
 /// Reads one of the two headers of a write.
-fn tag(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tag>, Box<Problem>> {
+fn parse_write_etag(headers: &HeaderMap, name: &HeaderName) -> Result<Option<WriteEtag>, Box<Problem>> {
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else { return Ok(None) };
-    match (parse(value), values.next()) {
+    match (parse_etag(value), values.next()) {
         (Some(tag), None) => Ok(Some(tag)),
-        (Some(_), Some(_)) => Err(refuse(&format!("{name} is given twice"), "send it once")),
+        (Some(_), Some(_)) => Err(bad_condition_error(&format!("{name} is given twice"), "send it once")),
         (None, _) => {
             let value = value.as_bytes().escape_ascii();
             let detail = format!("{name}: {value} is neither * nor a single ETag, such as \"7\"");
-            Err(refuse(&detail, "send the ETag of an earlier response unchanged, with its quotes"))
+            Err(bad_condition_error(&detail, "send the ETag of an earlier response unchanged, with its quotes"))
         }
     }
 }
 
-/// Reads `*` or one ETag exactly as [`super::answer`] writes it.
-fn parse(value: &HeaderValue) -> Option<Tag> {
+/// Reads `*` or one ETag exactly as [`super::problem_response`] writes it.
+fn parse_etag(value: &HeaderValue) -> Option<WriteEtag> {
     match value.as_bytes() {
-        b"*" => Some(Tag::Any),
-        [b'"', digits @ .., b'"'] => revision(digits).map(Tag::Is),
+        b"*" => Some(WriteEtag::Any),
+        [b'"', digits @ .., b'"'] => parse_revision(digits).map(WriteEtag::Is),
         _ => None,
     }
 }
 
 /// Parses the text between an ETag's quotes. It must be canonical: `07` matches nothing.
-fn revision(digits: &[u8]) -> Option<Revision> {
+fn parse_revision(digits: &[u8]) -> Option<Revision> {
     let canonical = digits == b"0" || !digits.starts_with(b"0");
     if !canonical || !digits.iter().all(u8::is_ascii_digit) {
         return None;
@@ -150,8 +143,8 @@ fn revision(digits: &[u8]) -> Option<Revision> {
     str::from_utf8(digits).ok()?.parse().ok().map(Revision)
 }
 
-impl Tag {
-    fn present(self) -> Predicate {
+impl WriteEtag {
+    fn to_if_match_condition(self) -> Predicate {
         match self {
             Self::Any => Predicate::Present,
             Self::Is(revision) => Predicate::RevisionIs(revision),
@@ -159,16 +152,15 @@ impl Tag {
     }
 }
 
-impl Tags {
-    /// Returns whether the tags match this revision.
-    pub(super) fn name(&self, revision: Revision) -> bool {
+impl ReadEtags {
+    pub(super) fn matches(&self, revision: Revision) -> bool {
         match self {
             Self::Any => true,
-            Self::Of(tags) => tags.contains(&revision),
+            Self::OneOf(tags) => tags.contains(&revision),
         }
     }
 }
 
-fn refuse(detail: &str, hint: &str) -> Box<Problem> {
+fn bad_condition_error(detail: &str, hint: &str) -> Box<Problem> {
     ErrorCode::BadCondition.with_hint(detail, hint)
 }

@@ -2,26 +2,25 @@
 //! `If-Match` of its PUT; the others wait for that.
 
 use steadfast_raft::service::Node;
-use steadfast_raft::service::blocking::{LeaseTimes, LeasedRead, WaitError};
+use steadfast_raft::service::blocking::{GetOrLeaseResult, LeaseDurations, WaitError};
 
-use super::wait::Wait;
-use crate::listener::Draining;
+use super::wait::LongPoll;
+use crate::listener::DrainSignal;
 
 /// A read by a client that can fetch the value itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Fetch {
+pub(super) struct LeaseRead {
     /// The key, and how long to wait for another client's fetch.
-    pub(super) wait: Wait,
-    /// The lease duration and staleness limits.
-    pub(super) times: LeaseTimes,
+    pub(super) wait: LongPoll,
+    pub(super) timing: LeaseDurations,
 }
 
-pub(super) async fn read(
+pub(super) async fn read_or_lease(
     node: &Node,
-    fetch: &Fetch,
-    mut draining: Draining,
-) -> Result<LeasedRead, WaitError> {
-    node.get_or_lease(fetch.wait.as_read(), fetch.times, draining.begun()).await
+    fetch: &LeaseRead,
+    mut draining: DrainSignal,
+) -> Result<GetOrLeaseResult, WaitError> {
+    node.get_or_lease(fetch.wait.as_blocking_read(), fetch.timing, draining.wait()).await
 }
 
 #[cfg(test)]
@@ -36,7 +35,7 @@ mod tests {
     use tokio::sync::watch;
     use tokio::time::{Instant, sleep};
 
-    use super::super::condition::Versions;
+    use super::super::condition::ReadPreconditions;
     use super::*;
     use crate::resp::tests::with_node;
 
@@ -44,45 +43,35 @@ mod tests {
     const CALLERS: usize = 1_000;
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn key(name: &'static str) -> Key {
+    fn test_key(name: &'static str) -> Key {
         Key::try_from(Bytes::from(name)).expect("short")
     }
 
-    async fn write(node: &Node, request: WriteRequest) -> WriteResult {
+    async fn write_command(node: &Node, request: WriteRequest) -> WriteResult {
         let deadline = Instant::now() + 10 * SECOND;
         node.write(request, deadline).await.expect("it is alone").body
     }
 
-    async fn put(
-        node: &Node,
-        name: &'static str,
-        ttl_s: u64,
-        condition: Option<Predicate>,
-    ) -> WriteResult {
-        let (key, value) = (key(name), Value::try_from(Bytes::from("v")).expect("short"));
+    async fn put(node: &Node, name: &'static str, ttl_s: u64, condition: Option<Predicate>) -> WriteResult {
+        let (key, value) = (test_key(name), Value::try_from(Bytes::from("v")).expect("short"));
         let put = KeyCommand::Put { key, value, ttl: Some(TtlMs(ttl_s * 1_000)) };
-        write(node, WriteRequest::single(put, condition)).await
+        write_command(node, WriteRequest::single(put, condition)).await
     }
 
     /// Requests a key with this stale period, in seconds.
-    async fn request_lease(
-        node: &Node,
-        name: &'static str,
-        [revalidate_s, error_s]: [u64; 2],
-    ) -> LeasedRead {
-        let (versions, longest, timeout) = (Versions::default(), 10 * SECOND, 10 * SECOND);
-        let [stale_while_revalidate, stale_if_error] =
-            [revalidate_s, error_s].map(Duration::from_secs);
-        let times = LeaseTimes { lease: 5 * SECOND, stale_while_revalidate, stale_if_error };
-        let fetch = Fetch { wait: Wait { key: key(name), versions, longest, timeout }, times };
+    async fn request_lease(node: &Node, name: &'static str, [revalidate_s, error_s]: [u64; 2]) -> GetOrLeaseResult {
+        let (versions, wait_max, timeout) = (ReadPreconditions::default(), 10 * SECOND, 10 * SECOND);
+        let [stale_while_revalidate, stale_if_error] = [revalidate_s, error_s].map(Duration::from_secs);
+        let timing = LeaseDurations { lease: 5 * SECOND, stale_while_revalidate, stale_if_error };
+        let fetch = LeaseRead { wait: LongPoll { key: test_key(name), versions, wait_max, timeout }, timing };
         let phase = watch::Sender::default();
-        let draining = Draining::new(phase.subscribe(), None);
-        let read = Box::pin(read(node, &fetch, draining));
+        let draining = DrainSignal::new(phase.subscribe(), None);
+        let read = Box::pin(read_or_lease(node, &fetch, draining));
         read.await.expect("it is answered")
     }
 
     #[test]
-    fn of_a_thousand_callers_one_fetches_the_value() {
+    fn only_one_of_a_thousand_callers_gets_the_lease() {
         with_node(1, async |node| {
             let caller = async || {
                 let fetched = request_lease(&node, "page", [0, 0]).await;
@@ -106,7 +95,7 @@ mod tests {
             let lease = request_lease(&node, "page", [0, 0]).await.lease.expect("nobody else asks");
             let (next, deleted) = tokio::join!(request_lease(&node, "page", [0, 0]), async {
                 sleep(SECOND).await;
-                write(&node, KeyCommand::Delete(key("page")).into()).await
+                write_command(&node, KeyCommand::Delete(test_key("page")).into()).await
             });
             assert!(matches!(deleted.results(), [KeyResult::Deleted { existed: false }]));
             let old = put(&node, "page", 60, Some(Predicate::RevisionIs(lease))).await;
@@ -118,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_value_will_do_while_one_renews_it() {
+    fn a_stale_value_is_served_while_one_caller_refreshes_it() {
         with_node(1, async |node| {
             put(&node, "old", 60, None).await;
             let fresh = request_lease(&node, "old", [20, 0]).await;

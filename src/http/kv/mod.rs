@@ -6,159 +6,152 @@ use futures_util::future::BoxFuture;
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::Value;
-use steadfast_raft::node::api::{RequestError, Route};
+use steadfast_raft::node::api::{ForwardingMode, RequestError};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::blocking::WaitError;
 use steadfast_state::entry::request::{KeyCommand, RequestMode, WriteRequest};
-use steadfast_state::permissions::Permission;
+use steadfast_state::permissions::CommandPermission;
 use tokio::time::Instant;
 
-use super::app::{App, Caller};
+use super::app::{HttpApp, HttpCaller};
 use super::body;
-use super::problem::{ErrorCode, RequestKind, request_error};
-use super::response::Handled;
-use crate::listener::Draining;
+use super::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use super::response::HttpHandlerResult;
+use crate::listener::DrainSignal;
 
-mod answer;
 mod command;
 mod condition;
 mod incr;
 mod lease;
 pub(super) mod ops;
 mod request;
+mod response;
 mod txn;
 mod wait;
 
-pub(super) use answer::abort_problem;
-pub(super) use incr::write as write_counted;
-use request::{Operation, Parameters};
-pub(super) use request::{consistency, route, ttl};
+pub(super) use response::abort_problem;
+
+pub(super) use incr::write_with_reset_ttl as write_counted;
+use request::{KeyOperation, KeyRequestParams};
+pub(super) use request::{parse_consistency, parse_route_header, parse_ttl};
 
 /// Reads a key, or waits for it.
-pub(super) fn get<'a>(
-    app: &'a App,
-    caller: &'a Caller,
+pub(super) fn handle_get<'a>(
+    app: &'a HttpApp,
+    caller: &'a HttpCaller,
     request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(run_key_request(app, &caller.draining, request, request::get))
+) -> BoxFuture<'a, HttpHandlerResult> {
+    Box::pin(run_key_request(app, &caller.draining, request, request::parse_get))
 }
 
-/// Stores a body under a key.
-pub(super) fn put<'a>(
-    app: &'a App,
-    caller: &'a Caller,
+pub(super) fn handle_put<'a>(
+    app: &'a HttpApp,
+    caller: &'a HttpCaller,
     request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(run_key_request(app, &caller.draining, request, request::put))
+) -> BoxFuture<'a, HttpHandlerResult> {
+    Box::pin(run_key_request(app, &caller.draining, request, request::parse_put))
 }
 
-/// Removes a key.
-pub(super) fn delete<'a>(
-    app: &'a App,
-    caller: &'a Caller,
+pub(super) fn handle_delete<'a>(
+    app: &'a HttpApp,
+    caller: &'a HttpCaller,
     request: Request,
-) -> BoxFuture<'a, Handled> {
-    Box::pin(run_key_request(app, &caller.draining, request, request::delete))
+) -> BoxFuture<'a, HttpHandlerResult> {
+    Box::pin(run_key_request(app, &caller.draining, request, request::parse_delete))
 }
 
 async fn run_key_request(
-    app: &App,
-    draining: &Draining,
+    app: &HttpApp,
+    draining: &DrainSignal,
     request: Request,
-    parse: fn(&Uri, &HeaderMap) -> Result<Parameters, Box<Problem>>,
-) -> Handled {
+    parse: fn(&Uri, &HeaderMap) -> Result<KeyRequestParams, Box<Problem>>,
+) -> HttpHandlerResult {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     let asked = parse(&head.uri, &head.headers)?;
-    let Parameters { operation, timeout, route } = asked;
-    let (node, deadline) = (app.node.via(route), started + timeout);
+    let KeyRequestParams { operation, timeout, route } = asked;
+    let (node, deadline) = (app.node.with_forwarding(route), started + timeout);
     let command = match operation {
-        Operation::Get { key, consistency, versions } => {
+        KeyOperation::Get { key, consistency, versions } => {
             let read = || async {
                 match node.get(key.clone(), consistency, deadline).await {
-                    Ok(read) => Ok(answer::read(read, &versions)),
-                    Err(error) => error_or_redirect(&error, RequestKind::Read, &node, &head.uri),
+                    Ok(read) => Ok(response::read_response(read, &versions)),
+                    Err(error) => error_or_redirect(&error, ReadOrWrite::Read, &node, &head.uri),
                 }
             };
-            return app.capacity.read(deadline, read).await;
+            return app.capacity.read_within_budget(deadline, read).await;
         }
-        Operation::Wait(wait) => {
-            let waited = Box::pin(wait::read(&node, &wait, draining.clone())).await;
+        KeyOperation::Wait(wait) => {
+            let waited = Box::pin(wait::wait_and_read(&node, &wait, draining.clone())).await;
             return match waited {
-                Ok(read) => Ok(answer::waited(read, &wait.versions)),
-                Err(error) => wait_failed(&error, &node, &head.uri),
+                Ok(read) => Ok(response::long_poll_response(read, &wait.versions)),
+                Err(error) => map_wait_error(&error, &node, &head.uri),
             };
         }
-        Operation::Fetch(fetch) => {
+        KeyOperation::GetOrLease(fetch) => {
             // Others would wait for a value from a client that cannot store it.
-            let may_store =
-                node.permit(|it| it.check(&Permission::SET, [fetch.wait.key.as_bytes()]));
+            let may_store = node.authorize(|it| it.check_access(&CommandPermission::SET, [fetch.wait.key.as_bytes()]));
             may_store.map_err(|denied| ErrorCode::Forbidden.with_detail(denied.to_string()))?;
-            let fetched = Box::pin(lease::read(&node, &fetch, draining.clone())).await;
+            let fetched = Box::pin(lease::read_or_lease(&node, &fetch, draining.clone())).await;
             return match fetched {
-                Ok(fetched) => Ok(answer::fetched(fetched, &fetch.wait.versions)),
-                Err(error) => wait_failed(&error, &node, &head.uri),
+                Ok(fetched) => Ok(response::lease_read_response(fetched, &fetch.wait.versions)),
+                Err(error) => map_wait_error(&error, &node, &head.uri),
             };
         }
-        Operation::Put { key, ttl, condition } => {
-            let bytes = body::read(body, limits::VALUE_BYTES_MAX, deadline).await?;
+        KeyOperation::Put { key, ttl, condition } => {
+            let bytes = body::read_body(body, limits::VALUE_BYTES_MAX, deadline).await?;
             let value = Value::try_from(bytes).expect("the body was read up to this bound");
             WriteRequest::single(KeyCommand::Put { key, value, ttl }, condition)
         }
-        Operation::Delete { key, condition } => {
-            WriteRequest::single(KeyCommand::Delete(key), condition)
-        }
+        KeyOperation::Delete { key, condition } => WriteRequest::single(KeyCommand::Delete(key), condition),
     };
-    write(&node, command, deadline, &head.uri).await
+    write_and_respond(&node, command, deadline, &head.uri).await
 }
 
-/// Adds to the number under a key.
-pub(super) async fn add(app: &App, _: &Caller, request: Request) -> Handled {
+pub(super) async fn handle_incr(app: &HttpApp, _: &HttpCaller, request: Request) -> HttpHandlerResult {
     let started = Instant::now();
     let (head, body) = request.into_parts();
-    let asked = incr::Parameters::parse(&head.uri, &head.headers)?;
-    let (node, deadline) = (app.node.via(asked.route), started + asked.timeout);
-    let bytes = body::read(body, incr::BODY_BYTES_MAX, deadline).await?;
-    let command = asked.command(&head.headers, &bytes)?;
-    write(&node, command, deadline, &head.uri).await
+    let asked = incr::IncrParams::parse(&head.uri, &head.headers)?;
+    let (node, deadline) = (app.node.with_forwarding(asked.route), started + asked.timeout);
+    let bytes = body::read_body(body, incr::BODY_BYTES_MAX, deadline).await?;
+    let command = asked.into_command(&head.headers, &bytes)?;
+    write_and_respond(&node, command, deadline, &head.uri).await
 }
 
-/// Executes a transaction.
-pub(super) async fn transact(app: &App, _: &Caller, request: Request) -> Handled {
+pub(super) async fn handle_txn(app: &HttpApp, _: &HttpCaller, request: Request) -> HttpHandlerResult {
     let started = Instant::now();
     let (head, body) = request.into_parts();
-    let asked = txn::Parameters::parse(&head.uri, &head.headers)?;
-    let (node, deadline) = (app.node.via(asked.route), started + asked.timeout);
-    let command = txn::parse(&body::read(body, txn::BODY_BYTES_MAX, deadline).await?)?;
-    write(&node, command, deadline, &head.uri).await
+    let asked = txn::TxnParams::parse(&head.uri, &head.headers)?;
+    let (node, deadline) = (app.node.with_forwarding(asked.route), started + asked.timeout);
+    let command = txn::parse_txn_body(&body::read_body(body, txn::BODY_BYTES_MAX, deadline).await?)?;
+    write_and_respond(&node, command, deadline, &head.uri).await
 }
 
-/// Executes a command.
-pub(super) async fn command(app: &App, _: &Caller, request: Request) -> Handled {
+pub(super) async fn handle_command(app: &HttpApp, _: &HttpCaller, request: Request) -> HttpHandlerResult {
     let started = Instant::now();
     let (head, body) = request.into_parts();
-    let asked = command::Parameters::parse(&head.uri, &head.headers)?;
-    let (node, deadline) = (app.node.via(asked.route), started + asked.timeout);
-    let words = command::words(&body::read(body, command::BODY_BYTES_MAX, deadline).await?)?;
-    let call = command::parse(&node, words, deadline).await?;
-    let wanted = if call.writes() { RequestKind::Write } else { RequestKind::Read };
+    let asked = command::CommandParams::parse(&head.uri, &head.headers)?;
+    let (node, deadline) = (app.node.with_forwarding(asked.route), started + asked.timeout);
+    let words = command::parse_body_args(&body::read_body(body, command::BODY_BYTES_MAX, deadline).await?)?;
+    let call = command::build_call(&node, words, deadline).await?;
+    let wanted = if call.is_write() { ReadOrWrite::Write } else { ReadOrWrite::Read };
     let (node, uri) = (&node, &head.uri);
     let run = |call| async move {
-        match node.run(&mut vec![call], asked.consistency, deadline).await {
-            Ok(answered) => Ok(answer::output(&answered)),
+        match node.run_calls(&mut vec![call], asked.consistency, deadline).await {
+            Ok(answered) => Ok(response::command_response(&answered)),
             Err(error) => error_or_redirect(&error, wanted, node, uri),
         }
     };
-    if call.writes() {
+    if call.is_write() {
         return run(call).await;
     }
-    app.capacity.read(deadline, || run(call.clone())).await
+    app.capacity.read_within_budget(deadline, || run(call.clone())).await
 }
 
-async fn write(node: &Node, request: WriteRequest, deadline: Instant, uri: &Uri) -> Handled {
+async fn write_and_respond(node: &Node, request: WriteRequest, deadline: Instant, uri: &Uri) -> HttpHandlerResult {
     let is_single = request.mode == RequestMode::Single;
-    let render = if is_single { answer::written } else { answer::transacted };
-    match incr::write(node, request, deadline).await {
+    let render = if is_single { response::write_response } else { response::render_txn_response };
+    match incr::write_with_reset_ttl(node, request, deadline).await {
         Ok((written, ends_in_ms)) => {
             let mut response = render(&written, ends_in_ms);
             if let Some(stages) = written.stages {
@@ -166,23 +159,23 @@ async fn write(node: &Node, request: WriteRequest, deadline: Instant, uri: &Uri)
             }
             Ok(response)
         }
-        Err(error) => error_or_redirect(&error, RequestKind::Write, node, uri),
+        Err(error) => error_or_redirect(&error, ReadOrWrite::Write, node, uri),
     }
 }
 
-fn wait_failed(error: &WaitError, node: &Node, uri: &Uri) -> Handled {
+fn map_wait_error(error: &WaitError, node: &Node, uri: &Uri) -> HttpHandlerResult {
     match error {
-        WaitError::NoReplica(replica) => Ok(answer::elsewhere(replica, Route::Redirect, uri)),
-        WaitError::Request(error) => error_or_redirect(error, RequestKind::Read, node, uri),
+        WaitError::NoReplica(replica) => Ok(response::redirect_response(replica, ForwardingMode::Redirect, uri)),
+        WaitError::Request(error) => error_or_redirect(error, ReadOrWrite::Read, node, uri),
     }
 }
 
 /// Turns a failed request into a problem or a redirect.
-fn error_or_redirect(error: &RequestError, wanted: RequestKind, node: &Node, uri: &Uri) -> Handled {
+fn error_or_redirect(error: &RequestError, wanted: ReadOrWrite, node: &Node, uri: &Uri) -> HttpHandlerResult {
     match error {
-        RequestError::Redirect(elsewhere) => Ok(answer::elsewhere(elsewhere, node.route(), uri)),
+        RequestError::Redirect(redirect) => Ok(response::redirect_response(redirect, node.forwarding_mode(), uri)),
         RequestError::NotApplied(_) | RequestError::Unknown(_) => {
-            Err(request_error(error, wanted, &node.status()))
+            Err(request_error_to_problem(error, wanted, &node.status()))
         }
     }
 }

@@ -6,8 +6,7 @@ use steadfast_cli::api::incr::IncrRequest;
 use steadfast_cli::api::key::from_key64;
 use steadfast_cli::api::number::Exact;
 use steadfast_cli::api::ops::{
-    DeleteOp, DeleteResult, GetOp, GetResult, IncrOp, IncrResult, Must, Op, OpResult, PutOp,
-    PutResult, text_or_base64,
+    DeleteOp, DeleteResult, GetOp, GetResult, IncrOp, IncrResult, Must, Op, OpResult, PutOp, PutResult, text_or_base64,
 };
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::types::{Key, Revision, Value};
@@ -22,41 +21,39 @@ use crate::http::problem::ErrorCode;
 /// An operation's command, and what must hold for its key.
 pub(in crate::http) type ParsedOp = (KeyCommand, Option<Predicate>);
 
-/// Reads the operation at `place`.
-pub(in crate::http) fn typed(op: Op, place: &str) -> Result<ParsedOp, Box<Problem>> {
+pub(in crate::http) fn parse_op(op: Op, place: &str) -> Result<ParsedOp, Box<Problem>> {
     match op {
         Op::Get(GetOp { key, key64 }) => {
-            self::key(key, key64, &format!("{place}.get")).map(|key| (KeyCommand::Get(key), None))
+            parse_key(key, key64, &format!("{place}.get")).map(|key| (KeyCommand::Get(key), None))
         }
         Op::Put(PutOp { key, key64, value, value64, ttl, condition }) => {
             let place = &format!("{place}.put");
             let put = KeyCommand::Put {
-                key: self::key(key, key64, place)?,
-                value: self::value(value, value64, place)?,
-                ttl: ttl.as_deref().map(request::ttl).transpose().map_err(|it| at(*it, place))?,
+                key: parse_key(key, key64, place)?,
+                value: parse_value(value, value64, place)?,
+                ttl: ttl.as_deref().map(request::parse_ttl).transpose().map_err(|it| with_position(*it, place))?,
             };
-            Ok((put, precondition(condition.as_ref(), place)?))
+            Ok((put, parse_precondition(condition.as_ref(), place)?))
         }
         Op::Delete(DeleteOp { key, key64, condition }) => {
             let place = &format!("{place}.delete");
-            let delete = KeyCommand::Delete(self::key(key, key64, place)?);
-            Ok((delete, precondition(condition.as_ref(), place)?))
+            let delete = KeyCommand::Delete(parse_key(key, key64, place)?);
+            Ok((delete, parse_precondition(condition.as_ref(), place)?))
         }
-        Op::Incr(op) => increment(op, &format!("{place}.incr")),
+        Op::Incr(op) => parse_incr_op(op, &format!("{place}.incr")),
     }
 }
 
-fn increment(op: IncrOp, place: &str) -> Result<ParsedOp, Box<Problem>> {
+fn parse_incr_op(op: IncrOp, place: &str) -> Result<ParsedOp, Box<Problem>> {
     let IncrOp { key, key64, by, initial, min, max, ttl, renew_ttl, condition } = op;
-    let key = self::key(key, key64, place)?;
+    let key = parse_key(key, key64, place)?;
     let (by, initial) = (by.unwrap_or(Exact(1)), initial.unwrap_or_default());
     let asked = IncrRequest { by, initial, min, max, ttl, renew_ttl };
-    let increment = incr::increment(key, &asked).map_err(|problem| at(*problem, place))?;
-    Ok((KeyCommand::Increment(increment.into()), precondition(condition.as_ref(), place)?))
+    let increment = incr::build_increment(key, &asked).map_err(|problem| with_position(*problem, place))?;
+    Ok((KeyCommand::Increment(increment.into()), parse_precondition(condition.as_ref(), place)?))
 }
 
-/// Reads a key that is given as text or as base64url.
-pub(in crate::http) fn key(
+pub(in crate::http) fn parse_key(
     text: Option<String>,
     base64: Option<String>,
     place: &str,
@@ -65,12 +62,11 @@ pub(in crate::http) fn key(
         let hint = "send \"key\": \"cart/42\", or \"key64\" with its base64url";
         ErrorCode::BadKey.with_hint(format!("{place}: {detail}"), hint)
     };
-    let bytes = bytes(text, base64, "key").map_err(refuse)?;
+    let bytes = parse_text_or_base64(text, base64, "key").map_err(refuse)?;
     Key::try_from(bytes).map_err(|error| refuse(error.to_string()))
 }
 
-/// Reads a value that is given as text or as base64url.
-pub(in crate::http) fn value(
+pub(in crate::http) fn parse_value(
     text: Option<String>,
     base64: Option<String>,
     place: &str,
@@ -79,13 +75,11 @@ pub(in crate::http) fn value(
         let hint = "send \"value\": \"text\", or \"value64\" with its base64url";
         code.with_title("Invalid value", format!("{place}: {detail}"), hint)
     };
-    let bytes =
-        bytes(text, base64, "value").map_err(|detail| refuse(ErrorCode::BadValue, detail))?;
+    let bytes = parse_text_or_base64(text, base64, "value").map_err(|detail| refuse(ErrorCode::BadValue, detail))?;
     Value::try_from(bytes).map_err(|error| refuse(ErrorCode::TooLarge, error.to_string()))
 }
 
-/// Reads the field `name`, which is given as text or as base64url.
-pub(in crate::http) fn bytes(
+pub(in crate::http) fn parse_text_or_base64(
     text: Option<String>,
     base64: Option<String>,
     name: &str,
@@ -101,27 +95,25 @@ pub(in crate::http) fn bytes(
     }
 }
 
-/// Parses a precondition.
-fn precondition(must: Option<&Must>, place: &str) -> Result<Option<Predicate>, Box<Problem>> {
+fn parse_precondition(must: Option<&Must>, place: &str) -> Result<Option<Predicate>, Box<Problem>> {
     let Some(&Must { exists, revision }) = must else { return Ok(None) };
     match (exists, revision) {
         (Some(true), None) => Ok(Some(Predicate::Present)),
         (Some(false), None) => Ok(Some(Predicate::Absent)),
         (None, Some(Exact(revision))) => Ok(Some(Predicate::RevisionIs(Revision(revision)))),
-        (None, None) | (Some(_), Some(_)) => Err(bad_condition(
+        (None, None) | (Some(_), Some(_)) => Err(bad_condition_error(
             format!("{place}.if must have either exists or revision"),
             "\"if\": {\"exists\": false} or \"if\": {\"revision\": \"7\"}",
         )),
     }
 }
 
-/// Rejects a condition.
-pub(in crate::http) fn bad_condition(detail: String, hint: &str) -> Box<Problem> {
+pub(in crate::http) fn bad_condition_error(detail: String, hint: &str) -> Box<Problem> {
     ErrorCode::BadCondition.with_hint(detail, hint)
 }
 
-/// Returns how many bytes a value takes in JSON, as [`found`] shows it.
-pub(in crate::http) fn json_bytes(value: &[u8]) -> usize {
+/// Returns how many bytes a value takes in JSON, as [`get_result`] shows it.
+pub(in crate::http) fn json_encoded_len(value: &[u8]) -> usize {
     let Ok(text) = str::from_utf8(value) else { return value.len().div_ceil(3) * 4 };
     let escaped = |byte: u8| match byte {
         b'"' | b'\\' | b'\n' | b'\r' | b'\t' | 0x08 | 0x0c => 2,
@@ -132,19 +124,19 @@ pub(in crate::http) fn json_bytes(value: &[u8]) -> usize {
 }
 
 /// Adds the operation's position to a problem.
-fn at(mut problem: Problem, place: &str) -> Box<Problem> {
+fn with_position(mut problem: Problem, place: &str) -> Box<Problem> {
     problem.detail = format!("{place}: {}", problem.detail);
     Box::new(problem)
 }
 
 /// Returns the result of an operation, fit for JSON.
-pub(in crate::http) fn result(result: &KeyResult, header: &ResponseHeader) -> OpResult {
+pub(in crate::http) fn to_op_result(result: &KeyResult, header: &ResponseHeader) -> OpResult {
     let revision = Exact(header.applied.0);
     let left_ms = |deadline| header.expires_in(deadline).map(|ttl| ttl.0);
     match *result {
         KeyResult::Found(None) => OpResult::Get(GetResult::default()),
         KeyResult::Found(Some(ref it)) => {
-            OpResult::Get(found(it.value.as_bytes(), it.revision, left_ms(it.deadline)))
+            OpResult::Get(get_result(it.value.as_bytes(), it.revision, left_ms(it.deadline)))
         }
         KeyResult::Stored { created, deadline } => {
             OpResult::Put(PutResult { created, revision, expires_in_ms: left_ms(deadline) })
@@ -159,11 +151,7 @@ pub(in crate::http) fn result(result: &KeyResult, header: &ResponseHeader) -> Op
 }
 
 /// Returns what a read found, fit for JSON.
-pub(in crate::http) fn found(
-    value: &[u8],
-    revision: Revision,
-    expires_in_ms: Option<u64>,
-) -> GetResult {
+pub(in crate::http) fn get_result(value: &[u8], revision: Revision, expires_in_ms: Option<u64>) -> GetResult {
     let (value, value64) = text_or_base64(value);
     let revision = Some(Exact(revision.0));
     GetResult { found: true, value, value64, revision, expires_in_ms }
@@ -172,59 +160,55 @@ pub(in crate::http) fn found(
 #[cfg(test)]
 mod tests {
     use steadfast_codec::types::TtlMs;
-    use steadfast_state::entry::increment::{Increment, TtlPolicy};
+    use steadfast_state::entry::increment::{IncrementCommand, IncrementTtlPolicy};
 
     use super::*;
 
-    fn read(json: &str) -> Result<ParsedOp, Box<Problem>> {
-        typed(serde_json::from_str(json).expect("the shape is right"), "then[3]")
+    fn parse_json_op(json: &str) -> Result<ParsedOp, Box<Problem>> {
+        parse_op(serde_json::from_str(json).expect("the shape is right"), "then[3]")
     }
 
-    fn named(bytes: &'static [u8]) -> Key {
+    fn test_key(bytes: &'static [u8]) -> Key {
         Key::try_from(Bytes::from_static(bytes)).expect("a short key")
     }
 
-    fn valued(bytes: &'static [u8]) -> Value {
+    fn test_value(bytes: &'static [u8]) -> Value {
         Value::try_from(Bytes::from_static(bytes)).expect("a short value")
     }
 
     #[test]
     fn operations_are_read_as_text_or_base64() {
-        assert_eq!(read(r#"{"get": {"key": "a"}}"#), Ok((KeyCommand::Get(named(b"a")), None)));
+        assert_eq!(parse_json_op(r#"{"get": {"key": "a"}}"#), Ok((KeyCommand::Get(test_key(b"a")), None)));
+        assert_eq!(parse_json_op(r#"{"get": {"key64": "_w"}}"#), Ok((KeyCommand::Get(test_key(b"\xff")), None)));
+        let put = |value, ttl, condition| (KeyCommand::Put { key: test_key(b"a"), value, ttl }, condition);
+        assert_eq!(parse_json_op(r#"{"put": {"key": "a", "value": ""}}"#), Ok(put(test_value(b""), None, None)));
         assert_eq!(
-            read(r#"{"get": {"key64": "_w"}}"#),
-            Ok((KeyCommand::Get(named(b"\xff")), None))
-        );
-        let put =
-            |value, ttl, condition| (KeyCommand::Put { key: named(b"a"), value, ttl }, condition);
-        assert_eq!(read(r#"{"put": {"key": "a", "value": ""}}"#), Ok(put(valued(b""), None, None)));
-        assert_eq!(
-            read(r#"{"put": {"key": "a", "value64": "_w", "ttl": "1s", "if": {"exists": false}}}"#),
-            Ok(put(valued(b"\xff"), Some(TtlMs(1_000)), Some(Predicate::Absent)))
+            parse_json_op(r#"{"put": {"key": "a", "value64": "_w", "ttl": "1s", "if": {"exists": false}}}"#),
+            Ok(put(test_value(b"\xff"), Some(TtlMs(1_000)), Some(Predicate::Absent)))
         );
         let condition = Some(Predicate::RevisionIs(Revision(7)));
         assert_eq!(
-            read(r#"{"delete": {"key": "a", "if": {"revision": "7"}}}"#),
-            Ok((KeyCommand::Delete(named(b"a")), condition))
+            parse_json_op(r#"{"delete": {"key": "a", "if": {"revision": "7"}}}"#),
+            Ok((KeyCommand::Delete(test_key(b"a")), condition))
         );
-        let increment = Increment {
-            key: named(b"a"),
+        let increment = IncrementCommand {
+            key: test_key(b"a"),
             by: 1,
             initial: 0,
             min: None,
             max: None,
-            life: TtlPolicy::Kept,
+            ttl_policy: IncrementTtlPolicy::Keep,
         };
         let condition = Some(Predicate::Present);
         assert_eq!(
-            read(r#"{"incr": {"key": "a", "if": {"exists": true}}}"#),
+            parse_json_op(r#"{"incr": {"key": "a", "if": {"exists": true}}}"#),
             Ok((KeyCommand::Increment(increment.into()), condition))
         );
     }
 
     #[track_caller]
-    fn refused_with(json: &str, status: u16, code: &str, place: &str) {
-        let problem = read(json).expect_err("bad input");
+    fn assert_refused(json: &str, status: u16, code: &str, place: &str) {
+        let problem = parse_json_op(json).expect_err("bad input");
         assert_eq!((problem.status, problem.code.as_str()), (status, code), "{json}");
         assert!(problem.detail.starts_with(place), "{json}: {}", problem.detail);
         assert!(problem.hint.is_some(), "{json}");
@@ -232,54 +216,44 @@ mod tests {
 
     #[test]
     fn errors_name_their_position() {
-        refused_with(r#"{"get": {}}"#, 400, "bad-key", "then[3].get: key is missing");
-        refused_with(r#"{"get": {"key": ""}}"#, 400, "bad-key", "then[3].get: the key is empty");
-        refused_with(
-            r#"{"get": {"key": "a", "key64": "YQ"}}"#,
-            400,
-            "bad-key",
-            "then[3].get: key and",
-        );
-        refused_with(r#"{"get": {"key64": "+"}}"#, 400, "bad-key", "then[3].get: key64 is not");
-        refused_with(r#"{"put": {"key": "a"}}"#, 400, "bad-value", "then[3].put: value is missing");
+        assert_refused(r#"{"get": {}}"#, 400, "bad-key", "then[3].get: key is missing");
+        assert_refused(r#"{"get": {"key": ""}}"#, 400, "bad-key", "then[3].get: the key is empty");
+        assert_refused(r#"{"get": {"key": "a", "key64": "YQ"}}"#, 400, "bad-key", "then[3].get: key and");
+        assert_refused(r#"{"get": {"key64": "+"}}"#, 400, "bad-key", "then[3].get: key64 is not");
+        assert_refused(r#"{"put": {"key": "a"}}"#, 400, "bad-value", "then[3].put: value is missing");
         let long = "v".repeat((1 << 20) + 1);
         let long = format!(r#"{{"put": {{"key": "a", "value": "{long}"}}}}"#);
-        refused_with(&long, 413, "too-large", "then[3].put: the value has 1048577 bytes");
+        assert_refused(&long, 413, "too-large", "then[3].put: the value has 1048577 bytes");
         let ttl = r#"{"put": {"key": "a", "value": "", "ttl": "5"}}"#;
-        refused_with(ttl, 400, "bad-ttl", "then[3].put: ");
+        assert_refused(ttl, 400, "bad-ttl", "then[3].put: ");
         let renewed = r#"{"incr": {"key": "a", "renew_ttl": true}}"#;
-        refused_with(renewed, 400, "bad-ttl", "then[3].incr: ");
+        assert_refused(renewed, 400, "bad-ttl", "then[3].incr: ");
         for must in [r#"{}"#, r#"{"exists": true, "revision": "7"}"#] {
             let json = format!(r#"{{"delete": {{"key": "a", "if": {must}}}}}"#);
-            refused_with(&json, 400, "bad-condition", "then[3].delete.if must have");
+            assert_refused(&json, 400, "bad-condition", "then[3].delete.if must have");
         }
     }
 
     #[test]
     fn utf8_values_are_returned_as_text() {
-        let text = found(b"v", Revision(7), None);
+        let text = get_result(b"v", Revision(7), None);
         assert_eq!((text.value.as_deref(), text.value64), (Some("v"), None));
-        let bytes = found(b"\xff", Revision(7), Some(3));
+        let bytes = get_result(b"\xff", Revision(7), Some(3));
         assert_eq!((bytes.value, bytes.value64.as_deref()), (None, Some("_w")));
         assert_eq!((bytes.revision, bytes.expires_in_ms), (Some(Exact(7)), Some(3)));
     }
 
     #[test]
-    fn the_length_of_a_value_in_json_is_known() {
+    fn json_encoded_len_matches_the_rendered_value() {
         let all: Vec<u8> = (0..128).collect();
-        for value in
-            [&b""[..], b"plain", b"\"\\\n\r\t\x08\x0c\x00\x1f\x7f", &all, b"\xc3\xa9", b"\xff\x00"]
-        {
-            let found = found(value, Revision(1), None);
+        for value in [&b""[..], b"plain", b"\"\\\n\r\t\x08\x0c\x00\x1f\x7f", &all, b"\xc3\xa9", b"\xff\x00"] {
+            let found = get_result(value, Revision(1), None);
             let text = found.value.or(found.value64).expect("one of them");
             let json = serde_json::to_string(&text).expect("a string");
             let quotes = 2;
-            let (counted, long) = (json_bytes(value), json.len() - quotes);
+            let (counted, long) = (json_encoded_len(value), json.len() - quotes);
             // Base64url leaves its padding out.
-            assert!(
-                counted == long || (str::from_utf8(value).is_err() && long <= counted),
-                "{json}"
-            );
+            assert!(counted == long || (str::from_utf8(value).is_err() && long <= counted), "{json}");
         }
     }
 }

@@ -16,208 +16,192 @@ use steadfast_cli::api::problem::Problem;
 use steadfast_cli::api::{duration, header};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Revision, TtlMs};
-use steadfast_raft::node::api::{Consistency, Route};
-use steadfast_raft::service::blocking::LeaseTimes;
+use steadfast_raft::node::api::{ForwardingMode, ReadConsistency};
+use steadfast_raft::service::blocking::LeaseDurations;
 use steadfast_state::entry::request::Predicate;
 
-use super::condition::{self, Versions};
-use super::lease::Fetch;
-use super::wait::Wait;
+use super::condition::{self, ReadPreconditions};
+use super::lease::LeaseRead;
+use super::wait::LongPoll;
 use crate::http::problem::ErrorCode;
-use crate::http::query::{Name, Query, bad_escape};
+use crate::http::query::{QueryParam, QueryParams, bad_escape_error};
 use crate::http::{auth, body};
 
-const READ_PARAMETERS: [Name; 9] = [
-    Name::Consistency,
-    Name::Lease,
-    Name::MaxStaleness,
-    Name::MinRevision,
-    Name::OnMiss,
-    Name::StaleIfError,
-    Name::StaleWhileRevalidate,
-    Name::Timeout,
-    Name::Wait,
+const READ_PARAMETERS: [QueryParam; 9] = [
+    QueryParam::Consistency,
+    QueryParam::Lease,
+    QueryParam::MaxStaleness,
+    QueryParam::MinRevision,
+    QueryParam::OnMiss,
+    QueryParam::StaleIfError,
+    QueryParam::StaleWhileRevalidate,
+    QueryParam::Timeout,
+    QueryParam::Wait,
 ];
 /// The default lease duration and wait for `on_miss=lease`.
-const FETCH_DEFAULT: Duration = Duration::from_secs(10);
+const LEASE_DEFAULT: Duration = Duration::from_secs(10);
 
-/// The request parameters.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Parameters {
-    /// What to do.
-    pub(super) operation: Operation,
-    /// The timeout.
+pub(super) struct KeyRequestParams {
+    pub(super) operation: KeyOperation,
     pub(super) timeout: Duration,
     /// Whether to forward or redirect if another node leads.
-    pub(super) route: Route,
+    pub(super) route: ForwardingMode,
 }
 
-/// What to do with a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Operation {
-    /// Read it.
+pub(super) enum KeyOperation {
     Get {
-        /// Which one.
         key: Key,
-        /// What the answer promises.
-        consistency: Consistency,
-        /// What the client has.
-        versions: Versions,
+        consistency: ReadConsistency,
+        /// The client's ETags.
+        versions: ReadPreconditions,
     },
     /// Read it once it has changed, or is there.
-    Wait(Wait),
+    Wait(LongPoll),
     /// Read it, or get a lease to fetch it.
-    Fetch(Fetch),
-    /// Store the body under it.
+    GetOrLease(LeaseRead),
     Put {
-        /// Which one.
         key: Key,
-        /// The time to live.
         ttl: Option<TtlMs>,
-        /// The precondition.
         condition: Option<Predicate>,
     },
-    /// Remove it.
     Delete {
-        /// Which one.
         key: Key,
-        /// The precondition.
         condition: Option<Predicate>,
     },
 }
 
-/// Reads a request to read.
-pub(super) fn get(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<Problem>> {
-    let route = route(headers)?;
-    let query = query(uri, key::PATH, &READ_PARAMETERS)?;
+pub(super) fn parse_get(uri: &Uri, headers: &HeaderMap) -> Result<KeyRequestParams, Box<Problem>> {
+    let route = parse_route_header(headers)?;
+    let query = parse_query(uri, key::PATH, &READ_PARAMETERS)?;
     let timeout = query.timeout(limits::READ_TIMEOUT_DEFAULT)?;
-    let consistency = consistency(&query)?;
-    let versions = condition::of_read(headers)?;
-    let longest = query.get(Name::Wait).map(|text| wait(text, consistency)).transpose()?;
-    let key = target_key(uri, key::PATH, &query)?;
-    let wait = |longest| Wait { key: key.clone(), versions: versions.clone(), longest, timeout };
-    let operation = match (times(&query, consistency)?, longest) {
-        (Some(times), longest) => {
-            let wait = wait(longest.unwrap_or(FETCH_DEFAULT));
-            Operation::Fetch(Fetch { wait, times })
+    let consistency = parse_consistency(&query)?;
+    let versions = condition::read_preconditions(headers)?;
+    let wait_max = query.get(QueryParam::Wait).map(|text| parse_wait(text, consistency)).transpose()?;
+    let key = key_from_target(uri, key::PATH, &query)?;
+    let wait = |wait_max| LongPoll { key: key.clone(), versions: versions.clone(), wait_max, timeout };
+    let operation = match (parse_lease_timing(&query, consistency)?, wait_max) {
+        (Some(timing), wait_max) => {
+            let wait = wait(wait_max.unwrap_or(LEASE_DEFAULT));
+            KeyOperation::GetOrLease(LeaseRead { wait, timing })
         }
-        (None, Some(longest)) => Operation::Wait(wait(longest)),
-        (None, None) => Operation::Get { key, consistency, versions },
+        (None, Some(wait_max)) => KeyOperation::Wait(wait(wait_max)),
+        (None, None) => KeyOperation::Get { key, consistency, versions },
     };
-    Ok(Parameters { operation, timeout, route })
+    Ok(KeyRequestParams { operation, timeout, route })
 }
 
-/// Reads how long to wait.
-fn wait(text: &str, consistency: Consistency) -> Result<Duration, Box<Problem>> {
-    if consistency != Consistency::Linearizable {
-        return Err(bad_wait("only a linearizable read can wait".to_owned()));
+fn parse_wait(text: &str, consistency: ReadConsistency) -> Result<Duration, Box<Problem>> {
+    if consistency != ReadConsistency::Linearizable {
+        return Err(bad_wait_error("only a linearizable read can wait".to_owned()));
     }
-    let ms = duration::parse_ms(text).map_err(|error| bad_wait(error.to_string()))?;
+    let ms = duration::parse_ms(text).map_err(|error| bad_wait_error(error.to_string()))?;
     let longest = Duration::from_millis(ms);
     if longest.is_zero() || limits::KEY_WAIT_MAX < longest {
         let max_s = limits::KEY_WAIT_MAX.as_secs();
-        return Err(bad_wait(format!("wait={text} is not between 1ms and {max_s}s")));
+        return Err(bad_wait_error(format!("wait={text} is not between 1ms and {max_s}s")));
     }
     Ok(longest)
 }
 
-fn bad_wait(detail: String) -> Box<Problem> {
+fn bad_wait_error(detail: String) -> Box<Problem> {
     ErrorCode::BadWait.with_detail(detail)
 }
 
 /// Parses the `on_miss` parameters. `None`: not requested.
-fn times(query: &Query<'_>, consistency: Consistency) -> Result<Option<LeaseTimes>, Box<Problem>> {
-    let of = |name: Name| -> Result<Option<Duration>, Box<Problem>> {
+fn parse_lease_timing(
+    query: &QueryParams<'_>,
+    consistency: ReadConsistency,
+) -> Result<Option<LeaseDurations>, Box<Problem>> {
+    let of = |name: QueryParam| -> Result<Option<Duration>, Box<Problem>> {
         let Some(text) = query.get(name) else { return Ok(None) };
-        let ms = duration::parse_ms(text)
-            .map_err(|error| bad_lease(format!("{}: {error}", name.as_str())))?;
+        let ms = duration::parse_ms(text).map_err(|error| bad_lease_error(format!("{}: {error}", name.as_str())))?;
         Ok(Some(Duration::from_millis(ms)))
     };
-    let lease = of(Name::Lease)?;
-    let (revalidate, error) = (of(Name::StaleWhileRevalidate)?, of(Name::StaleIfError)?);
-    match query.get(Name::OnMiss) {
+    let lease = of(QueryParam::Lease)?;
+    let (revalidate, error) = (of(QueryParam::StaleWhileRevalidate)?, of(QueryParam::StaleIfError)?);
+    match query.get(QueryParam::OnMiss) {
         None if lease.or(revalidate).or(error).is_none() => return Ok(None),
         None => {
             let alone = "lease, stale_while_revalidate and stale_if_error require on_miss=lease";
-            return Err(bad_lease(alone.to_owned()));
+            return Err(bad_lease_error(alone.to_owned()));
         }
-        Some("lease") if consistency == Consistency::Linearizable => {}
+        Some("lease") if consistency == ReadConsistency::Linearizable => {}
         Some("lease") => {
-            return Err(bad_lease("on_miss=lease requires a linearizable read".to_owned()));
+            return Err(bad_lease_error("on_miss=lease requires a linearizable read".to_owned()));
         }
         Some(other) => {
-            return Err(bad_lease(format!("on_miss={other:?} is unknown; use lease")));
+            return Err(bad_lease_error(format!("on_miss={other:?} is unknown; use lease")));
         }
     }
-    let lease = lease.unwrap_or(FETCH_DEFAULT);
+    let lease = lease.unwrap_or(LEASE_DEFAULT);
     if lease.is_zero() || u128::from(limits::LEASE_MS_MAX) < lease.as_millis() {
-        return Err(bad_lease("a lease must be between 1ms and 1h".to_owned()));
+        return Err(bad_lease_error("a lease must be between 1ms and 1h".to_owned()));
     }
-    let (stale_while_revalidate, stale_if_error) =
-        (revalidate.unwrap_or_default(), error.unwrap_or_default());
-    Ok(Some(LeaseTimes { lease, stale_while_revalidate, stale_if_error }))
+    let (stale_while_revalidate, stale_if_error) = (revalidate.unwrap_or_default(), error.unwrap_or_default());
+    Ok(Some(LeaseDurations { lease, stale_while_revalidate, stale_if_error }))
 }
 
-fn bad_lease(detail: String) -> Box<Problem> {
+fn bad_lease_error(detail: String) -> Box<Problem> {
     ErrorCode::BadLease.with_detail(detail)
 }
 
 /// Parses a put and checks its declared length. The body is not read yet.
-pub(super) fn put(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<Problem>> {
-    let route = route(headers)?;
+pub(super) fn parse_put(uri: &Uri, headers: &HeaderMap) -> Result<KeyRequestParams, Box<Problem>> {
+    let route = parse_route_header(headers)?;
     auth::check_origin(headers)?;
-    let query = query(uri, key::PATH, &[Name::Timeout, Name::Ttl])?;
+    let query = parse_query(uri, key::PATH, &[QueryParam::Timeout, QueryParam::Ttl])?;
     let timeout = query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
-    let ttl = query.get(Name::Ttl).map(ttl).transpose()?;
-    let condition = condition::of_put(headers)?;
-    let key = target_key(uri, key::PATH, &query)?;
-    check_whole(headers)?;
+    let ttl = query.get(QueryParam::Ttl).map(parse_ttl).transpose()?;
+    let condition = condition::put_condition(headers)?;
+    let key = key_from_target(uri, key::PATH, &query)?;
+    reject_content_range(headers)?;
     body::check_length(headers, limits::VALUE_BYTES_MAX)?;
-    Ok(Parameters { operation: Operation::Put { key, ttl, condition }, timeout, route })
+    Ok(KeyRequestParams { operation: KeyOperation::Put { key, ttl, condition }, timeout, route })
 }
 
 /// Rejects a partial value, which would be stored as the whole (RFC 9110, section 14.5).
-fn check_whole(headers: &HeaderMap) -> Result<(), Box<Problem>> {
+fn reject_content_range(headers: &HeaderMap) -> Result<(), Box<Problem>> {
     let Some(range) = headers.get(CONTENT_RANGE) else { return Ok(()) };
     let detail = format!("Content-Range: {range:?} marks the body as a partial value");
     Err(ErrorCode::PartOfAValue.with_detail(detail))
 }
 
-/// Reads a request to remove.
-pub(super) fn delete(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<Problem>> {
-    let route = route(headers)?;
+pub(super) fn parse_delete(uri: &Uri, headers: &HeaderMap) -> Result<KeyRequestParams, Box<Problem>> {
+    let route = parse_route_header(headers)?;
     auth::check_origin(headers)?;
-    let query = query(uri, key::PATH, &[Name::Timeout])?;
+    let query = parse_query(uri, key::PATH, &[QueryParam::Timeout])?;
     let timeout = query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
-    let condition = condition::of_delete(headers)?;
-    let key = target_key(uri, key::PATH, &query)?;
-    Ok(Parameters { operation: Operation::Delete { key, condition }, timeout, route })
+    let condition = condition::delete_condition(headers)?;
+    let key = key_from_target(uri, key::PATH, &query)?;
+    Ok(KeyRequestParams { operation: KeyOperation::Delete { key, condition }, timeout, route })
 }
 
 /// Reads the query; `key64` is known only where the path names no key.
-pub(super) fn query<'a>(
+pub(super) fn parse_query<'a>(
     uri: &'a Uri,
     route: &str,
-    known: &[Name],
-) -> Result<Query<'a>, Box<Problem>> {
+    known: &[QueryParam],
+) -> Result<QueryParams<'a>, Box<Problem>> {
     if uri.query().is_none() {
-        return Ok(Query::default());
+        return Ok(QueryParams::default());
     }
-    let key64: &[Name] = if key_in_path(uri, route) { &[] } else { &[Name::Key64] };
-    Query::parse(uri, &[key64, known].concat())
+    let key64: &[QueryParam] = if is_key_in_path(uri, route) { &[] } else { &[QueryParam::Key64] };
+    QueryParams::parse(uri, &[key64, known].concat())
 }
 
-/// Parses the consistency level, which is never silently weakened (D6).
-pub(in crate::http) fn consistency(query: &Query<'_>) -> Result<Consistency, Box<Problem>> {
-    let max_staleness = query.get(Name::MaxStaleness);
-    let min_revision = query.get(Name::MinRevision);
-    let consistency = match query.get(Name::Consistency) {
-        None | Some("linearizable") => Consistency::Linearizable,
-        Some("lease") => Consistency::Lease,
+/// Parses the consistency level, which is never silently weakened (decision 13).
+pub(in crate::http) fn parse_consistency(query: &QueryParams<'_>) -> Result<ReadConsistency, Box<Problem>> {
+    let max_staleness = query.get(QueryParam::MaxStaleness);
+    let min_revision = query.get(QueryParam::MinRevision);
+    let consistency = match query.get(QueryParam::Consistency) {
+        None | Some("linearizable") => ReadConsistency::Linearizable,
+        Some("lease") => ReadConsistency::Lease,
         Some("stale") => {
-            let max_staleness = max_staleness.map(staleness).transpose()?;
-            let min_applied = min_revision.map(self::min_revision).transpose()?;
-            return Ok(Consistency::Stale { max_staleness, min_applied });
+            let max_staleness = max_staleness.map(parse_max_staleness).transpose()?;
+            let min_applied = min_revision.map(parse_min_revision).transpose()?;
+            return Ok(ReadConsistency::Stale { max_staleness, min_applied });
         }
         Some(other) => {
             let detail = format!("unknown consistency {other:?}; use linearizable, lease or stale");
@@ -226,38 +210,33 @@ pub(in crate::http) fn consistency(query: &Query<'_>) -> Result<Consistency, Box
     };
     match (max_staleness, min_revision) {
         (None, None) => Ok(consistency),
-        (Some(_), _) => Err(bad_staleness("max_staleness applies only to stale reads".to_owned())),
-        (None, Some(_)) => {
-            Err(bad_min_revision("min_revision applies only to stale reads".to_owned()))
-        }
+        (Some(_), _) => Err(bad_staleness_error("max_staleness applies only to stale reads".to_owned())),
+        (None, Some(_)) => Err(bad_min_revision_error("min_revision applies only to stale reads".to_owned())),
     }
 }
 
-/// Reads how many mutations an answer must reflect.
-fn min_revision(text: &str) -> Result<Revision, Box<Problem>> {
+fn parse_min_revision(text: &str) -> Result<Revision, Box<Problem>> {
     let number = text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
-    let bad = || bad_min_revision(format!("min_revision={text} is not a whole number"));
+    let bad = || bad_min_revision_error(format!("min_revision={text} is not a whole number"));
     number.map(Revision).ok_or_else(bad)
 }
 
-fn bad_min_revision(detail: String) -> Box<Problem> {
+fn bad_min_revision_error(detail: String) -> Box<Problem> {
     ErrorCode::BadMinRevision.with_detail(detail)
 }
 
-/// Reads how old a stale answer may be.
-fn staleness(text: &str) -> Result<Duration, Box<Problem>> {
-    match duration::parse_ms(text).map_err(|error| bad_staleness(error.to_string()))? {
-        0 => Err(bad_staleness("max_staleness must be at least 1ms".to_owned())),
+fn parse_max_staleness(text: &str) -> Result<Duration, Box<Problem>> {
+    match duration::parse_ms(text).map_err(|error| bad_staleness_error(error.to_string()))? {
+        0 => Err(bad_staleness_error("max_staleness must be at least 1ms".to_owned())),
         ms => Ok(Duration::from_millis(ms)),
     }
 }
 
-fn bad_staleness(detail: String) -> Box<Problem> {
+fn bad_staleness_error(detail: String) -> Box<Problem> {
     ErrorCode::BadMaxStaleness.with_detail(detail)
 }
 
-/// Reads how long a key lives.
-pub(in crate::http) fn ttl(text: &str) -> Result<TtlMs, Box<Problem>> {
+pub(in crate::http) fn parse_ttl(text: &str) -> Result<TtlMs, Box<Problem>> {
     let refuse = |detail: String| ErrorCode::BadTtl.with_hint(detail, "ttl=500ms or ttl=60s");
     match duration::parse_ms(text).map_err(|error| refuse(error.to_string()))? {
         ms @ 1..=limits::TTL_MS_MAX => Ok(TtlMs(ms)),
@@ -266,13 +245,13 @@ pub(in crate::http) fn ttl(text: &str) -> Result<TtlMs, Box<Problem>> {
 }
 
 /// Reads what to do with the request where another node leads.
-pub(in crate::http) fn route(headers: &HeaderMap) -> Result<Route, Box<Problem>> {
+pub(in crate::http) fn parse_route_header(headers: &HeaderMap) -> Result<ForwardingMode, Box<Problem>> {
     let mut values = headers.get_all(header::ROUTE).iter();
-    let Some(route) = values.next() else { return Ok(Route::default()) };
+    let Some(route) = values.next() else { return Ok(ForwardingMode::default()) };
     match route.as_bytes() {
-        b"proxy" if values.next().is_none() => Ok(Route::Proxy),
-        b"redirect" if values.next().is_none() => Ok(Route::Redirect),
-        b"local" if values.next().is_none() => Ok(Route::Local),
+        b"proxy" if values.next().is_none() => Ok(ForwardingMode::Proxy),
+        b"redirect" if values.next().is_none() => Ok(ForwardingMode::Redirect),
+        b"local" if values.next().is_none() => Ok(ForwardingMode::Local),
         other => {
             let other = other.escape_ascii();
             let detail = format!("Steadfast-Route: {other} is unknown or repeated");
@@ -283,15 +262,14 @@ pub(in crate::http) fn route(headers: &HeaderMap) -> Result<Route, Box<Problem>>
 }
 
 /// Returns whether the path, rather than the query, names the key.
-pub(super) fn key_in_path(uri: &Uri, route: &str) -> bool {
+pub(super) fn is_key_in_path(uri: &Uri, route: &str) -> bool {
     uri.path().len() > route.len()
 }
 
-/// Returns the key that a target of `route` names.
-pub(super) fn target_key(uri: &Uri, route: &str, query: &Query<'_>) -> Result<Key, Box<Problem>> {
+pub(super) fn key_from_target(uri: &Uri, route: &str, query: &QueryParams<'_>) -> Result<Key, Box<Problem>> {
     let bytes = match uri.path().strip_prefix(route).and_then(|rest| rest.strip_prefix('/')) {
-        Some(raw) => from_path(raw, route, uri)?,
-        None => from_query(route, query)?,
+        Some(raw) => key_from_path(raw, route, uri)?,
+        None => key_from_query(route, query)?,
     };
     Key::try_from(bytes).map_err(|error| {
         let hint = format!("send a key within the length limit: {route}/KEY");
@@ -299,20 +277,20 @@ pub(super) fn target_key(uri: &Uri, route: &str, query: &Query<'_>) -> Result<Ke
     })
 }
 
-fn from_path(raw: &str, route: &str, uri: &Uri) -> Result<Bytes, Box<Problem>> {
-    let key = percent_decode(raw).ok_or_else(|| bad_escape(raw))?;
+fn key_from_path(raw: &str, route: &str, uri: &Uri) -> Result<Bytes, Box<Problem>> {
+    let key = percent_decode(raw).ok_or_else(|| bad_escape_error(raw))?;
     if !key.is_empty() && needs_key64(&key) {
         return Err(needs_key64_problem(&key, route, uri));
     }
     Ok(Bytes::copy_from_slice(&key))
 }
 
-fn from_query(route: &str, query: &Query<'_>) -> Result<Bytes, Box<Problem>> {
+fn key_from_query(route: &str, query: &QueryParams<'_>) -> Result<Bytes, Box<Problem>> {
     let refuse = |detail: &str| {
         let hint = format!("send {route}/KEY, or {route}?key64= and the base64url of the key");
         ErrorCode::BadKey64.with_hint(detail, hint)
     };
-    let Some(text) = query.get(Name::Key64) else { return Err(refuse("no key given")) };
+    let Some(text) = query.get(QueryParam::Key64) else { return Err(refuse("no key given")) };
     from_key64(text.as_bytes()).map(Bytes::from).ok_or_else(|| refuse("key64 is not base64url"))
 }
 
@@ -331,11 +309,11 @@ mod tests {
     use bytes::Bytes;
     use steadfast_codec::types::Revision;
 
-    use super::super::condition::Tags;
+    use super::super::condition::ReadEtags;
     use super::*;
 
     /// Reads a request line and headers, as in `PUT /v1/kv/a If-Match:*`.
-    fn parse(request: &[&str]) -> Result<Parameters, Box<Problem>> {
+    fn parse_request(request: &[&str]) -> Result<KeyRequestParams, Box<Problem>> {
         let (method, target) = request[0].split_once(' ').expect("METHOD TARGET");
         let mut headers = HeaderMap::new();
         for header in &request[1..] {
@@ -345,48 +323,48 @@ mod tests {
         }
         let uri: Uri = target.parse().expect("a request target");
         match method {
-            "GET" | "HEAD" => get(&uri, &headers),
-            "PUT" => put(&uri, &headers),
-            "DELETE" => delete(&uri, &headers),
+            "GET" | "HEAD" => parse_get(&uri, &headers),
+            "PUT" => parse_put(&uri, &headers),
+            "DELETE" => parse_delete(&uri, &headers),
             _ => panic!("{method} is of another route"),
         }
     }
 
     #[track_caller]
-    fn refused_with(request: &[&str], status: u16, code: &str) -> Problem {
-        let problem = *parse(request).expect_err("bad input");
+    fn assert_refused(request: &[&str], status: u16, code: &str) -> Problem {
+        let problem = *parse_request(request).expect_err("bad input");
         assert_eq!((problem.status, problem.code.as_str()), (status, code), "{request:?}");
         assert_eq!(problem.outcome, steadfast_cli::api::problem::Outcome::NotApplied);
         assert!(problem.hint.is_some(), "{request:?} says what to do");
         problem
     }
 
-    fn key(bytes: &[u8]) -> Key {
+    fn test_key(bytes: &[u8]) -> Key {
         Key::try_from(Bytes::copy_from_slice(bytes)).expect("a short key")
     }
 
     #[track_caller]
-    fn check_key(target: &str, expected: &[u8]) {
-        match parse(&[&format!("GET {target}")]).expect(target).operation {
-            Operation::Get { key, .. } => assert_eq!(key.as_bytes(), expected, "{target}"),
-            Operation::Wait(_)
-            | Operation::Fetch(_)
-            | Operation::Put { .. }
-            | Operation::Delete { .. } => {
+    fn assert_key(target: &str, expected: &[u8]) {
+        match parse_request(&[&format!("GET {target}")]).expect(target).operation {
+            KeyOperation::Get { key, .. } => assert_eq!(key.as_bytes(), expected, "{target}"),
+            KeyOperation::Wait(_)
+            | KeyOperation::GetOrLease(_)
+            | KeyOperation::Put { .. }
+            | KeyOperation::Delete { .. } => {
                 panic!("{target} reads")
             }
         }
     }
 
     #[track_caller]
-    fn put_with(request: &[&str]) -> (Option<TtlMs>, Option<Predicate>, Duration) {
-        let asked = parse(request).expect("good input");
+    fn parse_put_options(request: &[&str]) -> (Option<TtlMs>, Option<Predicate>, Duration) {
+        let asked = parse_request(request).expect("good input");
         match asked.operation {
-            Operation::Put { ttl, condition, .. } => (ttl, condition, asked.timeout),
-            Operation::Get { .. }
-            | Operation::Wait(_)
-            | Operation::Fetch(_)
-            | Operation::Delete { .. } => {
+            KeyOperation::Put { ttl, condition, .. } => (ttl, condition, asked.timeout),
+            KeyOperation::Get { .. }
+            | KeyOperation::Wait(_)
+            | KeyOperation::GetOrLease(_)
+            | KeyOperation::Delete { .. } => {
                 panic!("{request:?} stores")
             }
         }
@@ -394,38 +372,38 @@ mod tests {
 
     #[test]
     fn keys_are_decoded_once_from_the_raw_path() {
-        check_key("/v1/kv/a", b"a");
-        check_key("/v1/kv/cart/42", b"cart/42");
-        check_key("/v1/kv/cart%2F42", b"cart/42");
-        check_key("/v1/kv/%2525", b"%25");
-        check_key("/v1/kv/a+b%20c", b"a+b c");
-        check_key("/v1/kv/%FF%00", b"\xff\x00");
-        check_key("/v1/kv/.a/..b/c..", b".a/..b/c..");
-        check_key("/v1/kv?key64=Li4", b"..");
-        check_key("/v1/kv?key64=Li4=", b"..");
-        check_key("/v1/kv?timeout=1s&key64=YS8vYg", b"a//b");
-        check_key("http://db1:7301/v1/kv/a", b"a");
+        assert_key("/v1/kv/a", b"a");
+        assert_key("/v1/kv/cart/42", b"cart/42");
+        assert_key("/v1/kv/cart%2F42", b"cart/42");
+        assert_key("/v1/kv/%2525", b"%25");
+        assert_key("/v1/kv/a+b%20c", b"a+b c");
+        assert_key("/v1/kv/%FF%00", b"\xff\x00");
+        assert_key("/v1/kv/.a/..b/c..", b".a/..b/c..");
+        assert_key("/v1/kv?key64=Li4", b"..");
+        assert_key("/v1/kv?key64=Li4=", b"..");
+        assert_key("/v1/kv?timeout=1s&key64=YS8vYg", b"a//b");
+        assert_key("http://db1:7301/v1/kv/a", b"a");
         let longest = vec![b'k'; limits::KEY_BYTES_MAX];
-        check_key(&format!("/v1/kv/{}", "k".repeat(limits::KEY_BYTES_MAX)), &longest);
+        assert_key(&format!("/v1/kv/{}", "k".repeat(limits::KEY_BYTES_MAX)), &longest);
     }
 
     #[test]
     fn bad_keys_are_refused() {
-        refused_with(&["GET /v1/kv/"], 400, "bad-key");
-        refused_with(&["GET /v1/kv?key64="], 400, "bad-key");
-        refused_with(&[&format!("PUT /v1/kv/{}", "k".repeat(1_025))], 400, "bad-key");
-        refused_with(&["GET /v1/kv"], 400, "bad-key64");
-        refused_with(&["GET /v1/kv?key64=a+b/"], 400, "bad-key64");
-        refused_with(&["GET /v1/kv?key64=a"], 400, "bad-key64");
+        assert_refused(&["GET /v1/kv/"], 400, "bad-key");
+        assert_refused(&["GET /v1/kv?key64="], 400, "bad-key");
+        assert_refused(&[&format!("PUT /v1/kv/{}", "k".repeat(1_025))], 400, "bad-key");
+        assert_refused(&["GET /v1/kv"], 400, "bad-key64");
+        assert_refused(&["GET /v1/kv?key64=a+b/"], 400, "bad-key64");
+        assert_refused(&["GET /v1/kv?key64=a"], 400, "bad-key64");
         for raw in ["%", "%2", "a%zz", "%g0"] {
-            refused_with(&[&format!("GET /v1/kv/{raw}")], 400, "bad-percent-encoding");
-            refused_with(&[&format!("PUT /v1/kv/a?ttl={raw}")], 400, "bad-percent-encoding");
+            assert_refused(&[&format!("GET /v1/kv/{raw}")], 400, "bad-percent-encoding");
+            assert_refused(&[&format!("PUT /v1/kv/a?ttl={raw}")], 400, "bad-percent-encoding");
         }
-        refused_with(&["PUT /v1/kv/a?ttl=%FF"], 400, "bad-parameter");
+        assert_refused(&["PUT /v1/kv/a?ttl=%FF"], 400, "bad-parameter");
     }
 
     #[test]
-    fn keys_that_a_path_cannot_carry_get_their_url() {
+    fn keys_unsafe_in_a_path_are_refused_with_a_key64_url() {
         for (raw, key64) in [
             (".", "Lg"),
             ("..", "Li4"),
@@ -436,19 +414,19 @@ mod tests {
             ("a/", "YS8"),
             ("a%2F", "YS8"),
         ] {
-            let problem = refused_with(&[&format!("GET /v1/kv/{raw}")], 400, "key-needs-key64");
+            let problem = assert_refused(&[&format!("GET /v1/kv/{raw}")], 400, "key-needs-key64");
             let hint = problem.hint.expect("the URL");
             let url = hint.strip_prefix("use ").expect("the URL");
             assert_eq!(url, format!("/v1/kv?key64={key64}"));
-            check_key(url, &from_key64(key64.as_bytes()).expect("base64"));
+            assert_key(url, &from_key64(key64.as_bytes()).expect("base64"));
         }
-        let problem = refused_with(&["PUT /v1/kv/a/?ttl=1s"], 400, "key-needs-key64");
+        let problem = assert_refused(&["PUT /v1/kv/a/?ttl=1s"], 400, "key-needs-key64");
         assert_eq!(problem.hint.as_deref(), Some("use /v1/kv?key64=YS8&ttl=1s"));
     }
 
     #[test]
     fn unknown_or_repeated_parameters_are_rejected() {
-        let problem = refused_with(&["GET /v1/kv/a?ttl=1s"], 400, "unknown-parameter");
+        let problem = assert_refused(&["GET /v1/kv/a?ttl=1s"], 400, "unknown-parameter");
         assert!(problem.detail.contains("\"ttl\""), "{}", problem.detail);
         assert_eq!(
             problem.hint.as_deref(),
@@ -457,38 +435,36 @@ mod tests {
                  stale_if_error, stale_while_revalidate, timeout, wait"
             )
         );
-        refused_with(&["GET /v1/kv/a?max_stalenes=1s"], 400, "unknown-parameter");
-        refused_with(&["GET /v1/kv/a?Timeout=1s"], 400, "unknown-parameter");
-        refused_with(&["GET /v1/kv/a?key64=YQ"], 400, "unknown-parameter");
-        refused_with(&["DELETE /v1/kv/a?consistency=linearizable"], 400, "unknown-parameter");
-        refused_with(&["PUT /v1/kv/a?ttl=1s&ttl=2s"], 400, "repeated-parameter");
+        assert_refused(&["GET /v1/kv/a?max_stalenes=1s"], 400, "unknown-parameter");
+        assert_refused(&["GET /v1/kv/a?Timeout=1s"], 400, "unknown-parameter");
+        assert_refused(&["GET /v1/kv/a?key64=YQ"], 400, "unknown-parameter");
+        assert_refused(&["DELETE /v1/kv/a?consistency=linearizable"], 400, "unknown-parameter");
+        assert_refused(&["PUT /v1/kv/a?ttl=1s&ttl=2s"], 400, "repeated-parameter");
     }
 
     #[test]
     fn consistency_is_as_requested_or_an_error() {
-        let asked = |query: &str| match parse(&[&format!("GET /v1/kv/a{query}")])
-            .expect("good input")
-            .operation
+        let asked = |query: &str| match parse_request(&[&format!("GET /v1/kv/a{query}")]).expect("good input").operation
         {
-            Operation::Get { consistency, .. } => consistency,
-            Operation::Wait(_)
-            | Operation::Fetch(_)
-            | Operation::Put { .. }
-            | Operation::Delete { .. } => {
+            KeyOperation::Get { consistency, .. } => consistency,
+            KeyOperation::Wait(_)
+            | KeyOperation::GetOrLease(_)
+            | KeyOperation::Put { .. }
+            | KeyOperation::Delete { .. } => {
                 panic!("it reads")
             }
         };
-        let stale = |max_ms: Option<u64>| Consistency::Stale {
+        let stale = |max_ms: Option<u64>| ReadConsistency::Stale {
             max_staleness: max_ms.map(Duration::from_millis),
             min_applied: None,
         };
-        assert_eq!(asked(""), Consistency::Linearizable);
-        assert_eq!(asked("?consistency=linearizable"), Consistency::Linearizable);
-        assert_eq!(asked("?consistency=lease"), Consistency::Lease);
+        assert_eq!(asked(""), ReadConsistency::Linearizable);
+        assert_eq!(asked("?consistency=linearizable"), ReadConsistency::Linearizable);
+        assert_eq!(asked("?consistency=lease"), ReadConsistency::Lease);
         assert_eq!(asked("?consistency=stale"), stale(None));
         assert_eq!(asked("?max_staleness=2s&consistency=stale"), stale(Some(2_000)));
         for unknown in ["linearisable", "Linearizable", "", "quorum"] {
-            refused_with(&[&format!("GET /v1/kv/a?consistency={unknown}")], 400, "bad-consistency");
+            assert_refused(&[&format!("GET /v1/kv/a?consistency={unknown}")], 400, "bad-consistency");
         }
         for query in [
             "max_staleness=1s",
@@ -498,41 +474,41 @@ mod tests {
             "consistency=stale&max_staleness=1",
             "consistency=stale&max_staleness=",
         ] {
-            refused_with(&[&format!("GET /v1/kv/a?{query}")], 400, "bad-max-staleness");
+            assert_refused(&[&format!("GET /v1/kv/a?{query}")], 400, "bad-max-staleness");
         }
-        refused_with(&["PUT /v1/kv/a?max_staleness=1s"], 400, "unknown-parameter");
+        assert_refused(&["PUT /v1/kv/a?max_staleness=1s"], 400, "unknown-parameter");
     }
 
     #[test]
     fn timeouts_are_bounded_and_have_defaults() {
-        let timeout = |request: &str| parse(&[request]).map(|asked| asked.timeout);
+        let timeout = |request: &str| parse_request(&[request]).map(|asked| asked.timeout);
         assert_eq!(timeout("GET /v1/kv/a").expect("good"), limits::READ_TIMEOUT_DEFAULT);
         assert_eq!(timeout("PUT /v1/kv/a").expect("good"), limits::WRITE_TIMEOUT_DEFAULT);
         assert_eq!(timeout("DELETE /v1/kv/a").expect("good"), limits::WRITE_TIMEOUT_DEFAULT);
         assert_eq!(timeout("GET /v1/kv/a?timeout=30s").expect("good"), limits::TIMEOUT_MAX);
         assert_eq!(timeout("GET /v1/kv/a?timeout=1ms").expect("good"), Duration::from_millis(1));
         for bad in ["0ms", "0s", "30001ms", "31s", "1h", "5", "-1s", "", "1.5s"] {
-            refused_with(&[&format!("GET /v1/kv/a?timeout={bad}")], 400, "bad-timeout");
+            assert_refused(&[&format!("GET /v1/kv/a?timeout={bad}")], 400, "bad-timeout");
         }
     }
 
     #[test]
-    fn ttls_are_durations() {
-        assert_eq!(put_with(&["PUT /v1/kv/a"]).0, None);
-        assert_eq!(put_with(&["PUT /v1/kv/a?ttl=60s"]).0, Some(TtlMs(60_000)));
-        assert_eq!(put_with(&["PUT /v1/kv/a?ttl=1d"]).0, Some(TtlMs(86_400_000)));
+    fn ttl_is_parsed_as_a_duration() {
+        assert_eq!(parse_put_options(&["PUT /v1/kv/a"]).0, None);
+        assert_eq!(parse_put_options(&["PUT /v1/kv/a?ttl=60s"]).0, Some(TtlMs(60_000)));
+        assert_eq!(parse_put_options(&["PUT /v1/kv/a?ttl=1d"]).0, Some(TtlMs(86_400_000)));
         let longest = format!("PUT /v1/kv/a?ttl={}ms", limits::TTL_MS_MAX);
-        assert_eq!(put_with(&[&longest]).0, Some(TtlMs(limits::TTL_MS_MAX)));
+        assert_eq!(parse_put_options(&[&longest]).0, Some(TtlMs(limits::TTL_MS_MAX)));
         let longer = format!("{}ms", limits::TTL_MS_MAX + 1);
         for bad in ["0ms", "0h", "60", "1w", "-1s", "", "ten", "1e3s", &longer] {
-            refused_with(&[&format!("PUT /v1/kv/a?ttl={bad}")], 400, "bad-ttl");
+            assert_refused(&[&format!("PUT /v1/kv/a?ttl={bad}")], 400, "bad-ttl");
         }
     }
 
     #[test]
-    fn conditions_are_read_or_refused() {
-        let put = |header: &str| put_with(&["PUT /v1/kv/a", header]).1;
-        assert_eq!(put_with(&["PUT /v1/kv/a"]).1, None);
+    fn precondition_headers_are_parsed_or_refused() {
+        let put = |header: &str| parse_put_options(&["PUT /v1/kv/a", header]).1;
+        assert_eq!(parse_put_options(&["PUT /v1/kv/a"]).1, None);
         assert_eq!(put("If-None-Match:*"), Some(Predicate::Absent));
         assert_eq!(put("If-Match:*"), Some(Predicate::Present));
         assert_eq!(put("If-Match:\"7\""), Some(Predicate::RevisionIs(Revision(7))));
@@ -549,25 +525,24 @@ mod tests {
             "If-Match:\"99999999999999999999\"",
             "If-None-Match:\"7\"",
         ] {
-            refused_with(&["PUT /v1/kv/a", bad], 400, "bad-condition");
+            assert_refused(&["PUT /v1/kv/a", bad], 400, "bad-condition");
         }
-        refused_with(&["PUT /v1/kv/a", "If-Match:\"7\"", "If-Match:\"8\""], 400, "bad-condition");
-        refused_with(&["PUT /v1/kv/a", "If-Match:\"7\"", "If-None-Match:*"], 400, "bad-condition");
-        refused_with(&["DELETE /v1/kv/a", "If-None-Match:*"], 400, "bad-condition");
+        assert_refused(&["PUT /v1/kv/a", "If-Match:\"7\"", "If-Match:\"8\""], 400, "bad-condition");
+        assert_refused(&["PUT /v1/kv/a", "If-Match:\"7\"", "If-None-Match:*"], 400, "bad-condition");
+        assert_refused(&["DELETE /v1/kv/a", "If-None-Match:*"], 400, "bad-condition");
     }
 
     #[test]
-    fn reads_take_tags_as_caches_send_them() {
+    fn reads_accept_etag_lists_as_caches_send_them() {
         let read = |headers: &[&str]| {
-            let asked = parse(&[&["HEAD /v1/kv/a"], headers].concat()).expect("good input");
-            let Operation::Get { versions, .. } = asked.operation else { panic!("it reads") };
-            (versions.known, versions.wanted)
+            let asked = parse_request(&[&["HEAD /v1/kv/a"], headers].concat()).expect("good input");
+            let KeyOperation::Get { versions, .. } = asked.operation else { panic!("it reads") };
+            (versions.if_none_match, versions.if_match)
         };
-        let tags =
-            |numbers: &[u64]| Some(Tags::Of(numbers.iter().copied().map(Revision).collect()));
+        let tags = |numbers: &[u64]| Some(ReadEtags::OneOf(numbers.iter().copied().map(Revision).collect()));
         for (sent, known) in [
-            ("*", Some(Tags::Any)),
-            (" * ", Some(Tags::Any)),
+            ("*", Some(ReadEtags::Any)),
+            (" * ", Some(ReadEtags::Any)),
             ("\"7\"", tags(&[7])),
             ("W/\"7\"", tags(&[7])),
             ("\"6\" ,W/\"7\",, \"8\",", tags(&[6, 7, 8])),
@@ -582,81 +557,73 @@ mod tests {
         // Weak tags never satisfy `If-Match`.
         assert_eq!(read(&["If-Match:W/\"7\", \"8\""]), (None, tags(&[8])));
         for bad in ["7", "\"7", "\"7\" \"8\"", "w/\"7\"", "*, \"7\""] {
-            refused_with(&["GET /v1/kv/a", &format!("If-None-Match:{bad}")], 400, "bad-condition");
+            assert_refused(&["GET /v1/kv/a", &format!("If-None-Match:{bad}")], 400, "bad-condition");
         }
     }
 
     #[test]
-    fn bodies_that_would_be_stored_wrongly_are_rejected() {
-        refused_with(&["PUT /v1/kv/a", "Content-Range:bytes 2-3/10"], 400, "part-of-a-value");
+    fn partial_or_encoded_bodies_are_rejected() {
+        assert_refused(&["PUT /v1/kv/a", "Content-Range:bytes 2-3/10"], 400, "part-of-a-value");
         for encoded in ["gzip", "identity, br", "aws-chunked"] {
             let encoded = format!("Content-Encoding:{encoded}");
-            refused_with(&["PUT /v1/kv/a", &encoded], 415, "encoded-body");
-            refused_with(
-                &["PUT /v1/kv/a", "Content-Encoding:identity", &encoded],
-                415,
-                "encoded-body",
-            );
+            assert_refused(&["PUT /v1/kv/a", &encoded], 415, "encoded-body");
+            assert_refused(&["PUT /v1/kv/a", "Content-Encoding:identity", &encoded], 415, "encoded-body");
         }
         for plain in ["", "identity", "Identity, identity"] {
-            assert!(
-                parse(&["PUT /v1/kv/a", &format!("Content-Encoding:{plain}")]).is_ok(),
-                "{plain}"
-            );
+            assert!(parse_request(&["PUT /v1/kv/a", &format!("Content-Encoding:{plain}")]).is_ok(), "{plain}");
         }
     }
 
     #[test]
-    fn deletes_have_their_conditions_too() {
-        let deleted = parse(&["DELETE /v1/kv/a", "If-Match:\"7\""]).expect("good").operation;
+    fn deletes_accept_preconditions() {
+        let deleted = parse_request(&["DELETE /v1/kv/a", "If-Match:\"7\""]).expect("good").operation;
         let condition = Some(Predicate::RevisionIs(Revision(7)));
-        assert_eq!(deleted, Operation::Delete { key: key(b"a"), condition });
+        assert_eq!(deleted, KeyOperation::Delete { key: test_key(b"a"), condition });
     }
 
     #[test]
-    fn there_are_three_routes() {
-        let route = |headers: &[&str]| {
-            parse(&[&["PUT /v1/kv/a"], headers].concat()).expect("a good request").route
-        };
-        assert_eq!(route(&[]), Route::Proxy);
+    fn route_header_accepts_proxy_redirect_and_local() {
+        let route =
+            |headers: &[&str]| parse_request(&[&["PUT /v1/kv/a"], headers].concat()).expect("a good request").route;
+        assert_eq!(route(&[]), ForwardingMode::Proxy);
         for (name, expected) in
-            [("proxy", Route::Proxy), ("redirect", Route::Redirect), ("local", Route::Local)]
+            [("proxy", ForwardingMode::Proxy), ("redirect", ForwardingMode::Redirect), ("local", ForwardingMode::Local)]
         {
             assert_eq!(route(&[&format!("Steadfast-Route:{name}")]), expected);
         }
         for bad in ["nearest", "Proxy", "local, proxy", ""] {
-            refused_with(&["PUT /v1/kv/a", &format!("Steadfast-Route:{bad}")], 400, "bad-route");
+            assert_refused(&["PUT /v1/kv/a", &format!("Steadfast-Route:{bad}")], 400, "bad-route");
         }
         let twice = ["GET /v1/kv/a", "Steadfast-Route:local", "Steadfast-Route:local"];
-        refused_with(&twice, 400, "bad-route");
+        assert_refused(&twice, 400, "bad-route");
     }
 
     #[test]
     fn declared_oversize_bodies_are_rejected_unread() {
         let length = |bytes: usize| format!("Content-Length:{bytes}");
-        assert!(parse(&["PUT /v1/kv/a", &length(limits::VALUE_BYTES_MAX)]).is_ok());
-        refused_with(&["PUT /v1/kv/a", &length(limits::VALUE_BYTES_MAX + 1)], 413, "too-large");
-        refused_with(&["PUT /v1/kv/a", "Content-Length:99999999999999999999999"], 413, "too-large");
+        assert!(parse_request(&["PUT /v1/kv/a", &length(limits::VALUE_BYTES_MAX)]).is_ok());
+        assert_refused(&["PUT /v1/kv/a", &length(limits::VALUE_BYTES_MAX + 1)], 413, "too-large");
+        assert_refused(&["PUT /v1/kv/a", "Content-Length:99999999999999999999999"], 413, "too-large");
     }
 
     #[test]
-    fn pages_of_other_sites_may_read_but_not_write() {
+    fn cross_site_requests_may_read_but_not_write() {
         let foreign = "Origin:http://evil.example";
-        assert!(parse(&["GET /v1/kv/a", "Host:db", foreign]).is_ok());
-        refused_with(&["PUT /v1/kv/a", "Host:db", foreign], 403, "foreign-origin");
-        refused_with(&["DELETE /v1/kv/a", "Host:db", foreign], 403, "foreign-origin");
-        assert!(parse(&["PUT /v1/kv/a", "Host:db", "Origin:http://db"]).is_ok());
+        assert!(parse_request(&["GET /v1/kv/a", "Host:db", foreign]).is_ok());
+        assert_refused(&["PUT /v1/kv/a", "Host:db", foreign], 403, "foreign-origin");
+        assert_refused(&["DELETE /v1/kv/a", "Host:db", foreign], 403, "foreign-origin");
+        assert!(parse_request(&["PUT /v1/kv/a", "Host:db", "Origin:http://db"]).is_ok());
     }
 
     #[test]
-    fn a_lease_goes_with_on_miss_alone() {
-        let asked = parse(&["GET /v1/kv/a?on_miss=lease&stale_if_error=1m&wait=3s"]);
-        let Operation::Fetch(fetch) = asked.expect("good input").operation else {
+    fn lease_parameters_require_on_miss() {
+        let asked = parse_request(&["GET /v1/kv/a?on_miss=lease&stale_if_error=1m&wait=3s"]);
+        let KeyOperation::GetOrLease(fetch) = asked.expect("good input").operation else {
             panic!("it asks for a lease");
         };
-        assert_eq!(fetch.wait.longest, Duration::from_secs(3));
+        assert_eq!(fetch.wait.wait_max, Duration::from_secs(3));
         let [lease, stale_while_revalidate, stale_if_error] = [10, 0, 60].map(Duration::from_secs);
-        assert_eq!(fetch.times, LeaseTimes { lease, stale_while_revalidate, stale_if_error });
+        assert_eq!(fetch.timing, LeaseDurations { lease, stale_while_revalidate, stale_if_error });
         for bad in [
             "lease=1s",
             "stale_if_error=1s",
@@ -665,34 +632,28 @@ mod tests {
             "on_miss=lease&lease=x",
             "on_miss=lease&consistency=stale",
         ] {
-            refused_with(&[&format!("GET /v1/kv/a?{bad}")], 400, "bad-lease");
+            assert_refused(&[&format!("GET /v1/kv/a?{bad}")], 400, "bad-lease");
         }
     }
 
     #[test]
-    fn a_wait_names_a_time_and_may_name_a_version() {
-        let wait = |request: &[&str]| match parse(request).expect("good input").operation {
-            Operation::Wait(wait) => wait,
-            Operation::Get { .. }
-            | Operation::Fetch(_)
-            | Operation::Put { .. }
-            | Operation::Delete { .. } => {
+    fn wait_takes_a_duration_and_an_optional_version() {
+        let wait = |request: &[&str]| match parse_request(request).expect("good input").operation {
+            KeyOperation::Wait(wait) => wait,
+            KeyOperation::Get { .. }
+            | KeyOperation::GetOrLease(_)
+            | KeyOperation::Put { .. }
+            | KeyOperation::Delete { .. } => {
                 panic!("{request:?} waits")
             }
         };
         let asked = wait(&["GET /v1/kv/a?wait=30s&timeout=1s", "if-none-match:\"7\""]);
-        assert_eq!(
-            (asked.longest, asked.timeout),
-            (Duration::from_secs(30), Duration::from_secs(1))
-        );
-        assert_eq!(asked.versions.known, Some(Tags::Of(vec![Revision(7)])));
-        assert_eq!(
-            wait(&["GET /v1/kv/a?wait=1ms", "if-none-match:*"]).versions.known,
-            Some(Tags::Any)
-        );
-        assert_eq!(wait(&["GET /v1/kv/a?wait=30s"]).versions, Versions::default());
+        assert_eq!((asked.wait_max, asked.timeout), (Duration::from_secs(30), Duration::from_secs(1)));
+        assert_eq!(asked.versions.if_none_match, Some(ReadEtags::OneOf(vec![Revision(7)])));
+        assert_eq!(wait(&["GET /v1/kv/a?wait=1ms", "if-none-match:*"]).versions.if_none_match, Some(ReadEtags::Any));
+        assert_eq!(wait(&["GET /v1/kv/a?wait=30s"]).versions, ReadPreconditions::default());
         let refused = |request: &[&str], code: &str| {
-            let problem = parse(request).expect_err("bad input");
+            let problem = parse_request(request).expect_err("bad input");
             assert_eq!((problem.status, &*problem.code), (400, code), "{request:?}");
         };
         for target in ["wait=31s", "wait=0s", "wait=x", "wait=", "wait=1s&consistency=stale"] {
@@ -703,15 +664,15 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_read_may_ask_for_a_count_of_mutations() {
-        let asked = |target: &str| match parse(&[&format!("GET /v1/kv/a?{target}")]) {
-            Ok(Parameters { operation: Operation::Get { consistency, .. }, .. }) => Ok(consistency),
+    fn a_stale_read_accepts_min_revision() {
+        let asked = |target: &str| match parse_request(&[&format!("GET /v1/kv/a?{target}")]) {
+            Ok(KeyRequestParams { operation: KeyOperation::Get { consistency, .. }, .. }) => Ok(consistency),
             Ok(other) => panic!("{other:?} is no read"),
             Err(problem) => Err(problem.code),
         };
         let min_applied = Some(Revision(41));
         let max_staleness = Some(Duration::from_secs(1));
-        let expected = Consistency::Stale { max_staleness, min_applied };
+        let expected = ReadConsistency::Stale { max_staleness, min_applied };
         assert_eq!(asked("consistency=stale&max_staleness=1s&min_revision=41"), Ok(expected));
         for bad in ["", "-1", "+1", "x", "18446744073709551616"] {
             let target = format!("consistency=stale&min_revision={bad}");

@@ -11,14 +11,14 @@ use steadfast_cli::api::txn::{TxnAnswer, TxnCondition, TxnRequest};
 use steadfast_codec::Encode;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Revision, Slot};
-use steadfast_raft::node::api::{ResponseHeader, Route};
+use steadfast_raft::node::api::{ForwardingMode, ResponseHeader};
 use steadfast_state::entry::reply::KeyResult;
 use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, WriteRequest};
 
-use super::ops::{self, bad_condition};
+use super::ops::{self, bad_condition_error};
 use super::request;
 use crate::http::problem::ErrorCode;
-use crate::http::query::{Name, Query};
+use crate::http::query::{QueryParam, QueryParams};
 use crate::http::{auth, body};
 
 /// Maximum body size, with room for JSON escapes and base64.
@@ -29,50 +29,42 @@ const NAMED_MAX: usize = 8;
 const EXAMPLE: &str = "send {\"if\": [{\"key\": \"{a}1\", \"exists\": false}], \"then\": \
                        [{\"put\": {\"key\": \"{a}1\", \"value\": \"x\"}}]} as application/json";
 
-/// The request parameters.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Parameters {
-    /// The timeout.
+pub(super) struct TxnParams {
     pub(super) timeout: Duration,
     /// Whether to forward or redirect if another node leads.
-    pub(super) route: Route,
+    pub(super) route: ForwardingMode,
 }
 
-impl Parameters {
-    /// Parses the request head.
+impl TxnParams {
     pub(super) fn parse(uri: &Uri, headers: &HeaderMap) -> Result<Self, Box<Problem>> {
         auth::check_origin(headers)?;
-        body::check_json(headers, EXAMPLE)?;
-        let route = request::route(headers)?;
-        let query = Query::parse(uri, &[Name::Timeout])?;
+        body::require_json_type(headers, EXAMPLE)?;
+        let route = request::parse_route_header(headers)?;
+        let query = QueryParams::parse(uri, &[QueryParam::Timeout])?;
         let timeout = query.timeout(limits::WRITE_TIMEOUT_DEFAULT)?;
         body::check_length(headers, BODY_BYTES_MAX)?;
         Ok(Self { timeout, route })
     }
 }
 
-/// Reads the body.
-pub(super) fn parse(bytes: &[u8]) -> Result<WriteRequest, Box<Problem>> {
-    let asked: TxnRequest = body::parse_json(bytes, EXAMPLE)?;
+pub(super) fn parse_txn_body(bytes: &[u8]) -> Result<WriteRequest, Box<Problem>> {
+    let asked: TxnRequest = body::parse_json_object(bytes, EXAMPLE)?;
     let items = asked.conditions.len() + asked.then.len() + asked.otherwise.len();
     if !(1..=limits::TRANSACTION_ITEMS_MAX).contains(&items) {
         let max = limits::TRANSACTION_ITEMS_MAX;
         let detail = format!("it has {items} conditions and operations; 1 to {max} are allowed");
-        return Err(ErrorCode::TooManyItems.with_title(
-            "The transaction is empty or too long",
-            detail,
-            EXAMPLE,
-        ));
+        return Err(ErrorCode::TooManyItems.with_title("The transaction is empty or too long", detail, EXAMPLE));
     }
     let conditions = asked.conditions.into_iter().enumerate();
-    let checks = conditions.map(|(i, it)| check(it, &format!("if[{i}]"))).collect::<Result<_, _>>();
+    let checks = conditions.map(|(i, it)| parse_check(it, &format!("if[{i}]"))).collect::<Result<_, _>>();
     let transaction = WriteRequest::transaction(
         checks?,
-        commands(asked.then, "then")?,
-        commands(asked.otherwise, "else")?,
-        limits::TRANSACTION_FOUND_BYTES_MAX,
+        parse_txn_ops(asked.then, "then")?,
+        parse_txn_ops(asked.otherwise, "else")?,
+        limits::TRANSACTION_READ_BYTES_MAX,
     );
-    check_slots(&transaction)?;
+    check_single_slot(&transaction)?;
     let bytes = transaction.encoded_len();
     if limits::TRANSACTION_BYTES_MAX < bytes {
         let max = limits::TRANSACTION_BYTES_MAX;
@@ -83,31 +75,30 @@ pub(super) fn parse(bytes: &[u8]) -> Result<WriteRequest, Box<Problem>> {
     Ok(transaction)
 }
 
-fn check(condition: TxnCondition, place: &str) -> Result<Condition, Box<Problem>> {
+fn parse_check(condition: TxnCondition, place: &str) -> Result<Condition, Box<Problem>> {
     let TxnCondition { key, key64, exists, revision, value, value64 } = condition;
-    let key = ops::key(key, key64, place)?;
+    let key = ops::parse_key(key, key64, place)?;
     let has_value = value.is_some() || value64.is_some();
     let predicate = match (exists, revision, has_value) {
         (Some(false), None, false) => Predicate::Absent,
         (Some(true), None, false) => Predicate::Present,
         (None, Some(Exact(revision)), false) => Predicate::RevisionIs(Revision(revision)),
-        (None, None, true) => Predicate::ValueIs(ops::value(value, value64, place)?),
+        (None, None, true) => Predicate::ValueIs(ops::parse_value(value, value64, place)?),
         _ => {
             let detail = format!("{place} must have one of exists, revision and value");
             let hint = "{\"key\": \"{a}1\", \"revision\": \"7\"}";
-            return Err(bad_condition(detail, hint));
+            return Err(bad_condition_error(detail, hint));
         }
     };
     Ok(Condition { key, predicate })
 }
 
-fn commands(operations: Vec<Op>, list: &str) -> Result<Vec<KeyCommand>, Box<Problem>> {
+fn parse_txn_ops(operations: Vec<Op>, list: &str) -> Result<Vec<KeyCommand>, Box<Problem>> {
     let command = |(at, op): (usize, Op)| {
         let place = format!("{list}[{at}]");
-        let (command, None) = ops::typed(op, &place)? else {
-            let detail =
-                format!("{place}: an operation in a transaction cannot have its own condition");
-            return Err(bad_condition(detail, "put it into the transaction's \"if\""));
+        let (command, None) = ops::parse_op(op, &place)? else {
+            let detail = format!("{place}: an operation in a transaction cannot have its own condition");
+            return Err(bad_condition_error(detail, "put it into the transaction's \"if\""));
         };
         Ok(command)
     };
@@ -115,10 +106,10 @@ fn commands(operations: Vec<Op>, list: &str) -> Result<Vec<KeyCommand>, Box<Prob
 }
 
 /// Rejects cross-slot keys, which may be in different shards.
-fn check_slots(transaction: &WriteRequest) -> Result<(), Box<Problem>> {
+fn check_single_slot(transaction: &WriteRequest) -> Result<(), Box<Problem>> {
     let mut slots: BTreeMap<Slot, Vec<&[u8]>> = BTreeMap::new();
     for key in transaction.keys() {
-        let keys = slots.entry(Slot::of_bytes(key)).or_default();
+        let keys = slots.entry(Slot::for_key_bytes(key)).or_default();
         if keys.len() <= NAMED_MAX && !keys.contains(&key) {
             keys.push(key);
         }
@@ -127,11 +118,7 @@ fn check_slots(transaction: &WriteRequest) -> Result<(), Box<Problem>> {
         return Ok(());
     }
     let named = slots.iter().take(NAMED_MAX).map(|(slot, keys)| {
-        let names = keys
-            .iter()
-            .take(NAMED_MAX)
-            .map(|key| key.escape_ascii().to_string())
-            .collect::<Vec<_>>();
+        let names = keys.iter().take(NAMED_MAX).map(|key| key.escape_ascii().to_string()).collect::<Vec<_>>();
         let more = if NAMED_MAX < keys.len() { ", ..." } else { "" };
         format!("slot {slot}: {}{more}", names.join(", "))
     });
@@ -141,14 +128,13 @@ fn check_slots(transaction: &WriteRequest) -> Result<(), Box<Problem>> {
     Err(ErrorCode::CrossSlot.with_detail(detail))
 }
 
-/// Returns the result of a transaction, fit for JSON.
-pub(super) fn answer(
+pub(super) fn txn_response(
     succeeded: bool,
     changed: bool,
     results: &[KeyResult],
     header: &ResponseHeader,
 ) -> TxnAnswer {
-    let results = results.iter().map(|result| ops::result(result, header)).collect();
+    let results = results.iter().map(|result| ops::to_op_result(result, header)).collect();
     TxnAnswer { succeeded, revision: changed.then_some(Exact(header.applied.0)), results }
 }
 
@@ -161,21 +147,21 @@ mod tests {
 
     use super::*;
 
-    fn transaction(json: &str) -> Result<WriteRequest, Box<Problem>> {
-        parse(json.as_bytes())
+    fn parse_transaction(json: &str) -> Result<WriteRequest, Box<Problem>> {
+        parse_txn_body(json.as_bytes())
     }
 
     #[track_caller]
-    fn refused_with(json: &str, status: u16, code: &str) -> Problem {
-        let problem = *transaction(json).expect_err("bad input");
+    fn assert_refused(json: &str, status: u16, code: &str) -> Problem {
+        let problem = *parse_transaction(json).expect_err("bad input");
         assert_eq!((problem.status, problem.code.as_str()), (status, code), "{}", problem.detail);
         assert!(problem.hint.is_some());
         problem
     }
 
     #[test]
-    fn conditions_and_both_lists_are_read() {
-        let read = transaction(
+    fn conditions_and_both_branches_are_parsed() {
+        let read = parse_transaction(
             r#"{"if": [{"key": "{a}1", "revision": "7"}, {"key": "{a}2", "exists": false},
                    {"key": "{a}3", "exists": true}, {"key64": "e2F9NA", "value64": "_w"}],
             "then": [{"put": {"key": "{a}1", "value": "x", "ttl": "1s"}}, {"get": {"key": "{a}2"}}],
@@ -184,26 +170,17 @@ mod tests {
         let read = read.expect("good input");
         let tests: Vec<_> = read.conditions.iter().map(|it| it.predicate.clone()).collect();
         let value = Value::try_from(Bytes::from_static(b"\xff")).expect("short");
-        let expected = [
-            Predicate::RevisionIs(Revision(7)),
-            Predicate::Absent,
-            Predicate::Present,
-            Predicate::ValueIs(value),
-        ];
+        let expected =
+            [Predicate::RevisionIs(Revision(7)), Predicate::Absent, Predicate::Present, Predicate::ValueIs(value)];
         assert_eq!(tests, expected);
-        assert!(matches!(
-            &read.commands[..],
-            [KeyCommand::Put { ttl: Some(_), .. }, KeyCommand::Get(_)]
-        ));
+        assert!(matches!(&read.commands[..], [KeyCommand::Put { ttl: Some(_), .. }, KeyCommand::Get(_)]));
         let otherwise: Vec<_> = read.all_commands().skip(2).collect();
-        assert!(
-            matches!(otherwise[..], [KeyCommand::Delete(_), KeyCommand::Increment(it)] if it.by == 2)
-        );
+        assert!(matches!(otherwise[..], [KeyCommand::Delete(_), KeyCommand::Increment(it)] if it.by == 2));
     }
 
     #[test]
-    fn keys_of_several_slots_are_named_with_them() {
-        let problem = refused_with(
+    fn cross_slot_error_lists_keys_by_slot() {
+        let problem = assert_refused(
             r#"{"if": [{"key": "foo", "exists": true}], "then": [{"get": {"key": "bar"}},
             {"get": {"key": "{foo}x"}}, {"get": {"key": "bar"}}]}"#,
             422,
@@ -213,31 +190,30 @@ mod tests {
         assert_eq!(problem.detail, expected);
         assert!(problem.hint.expect("what to do").contains("{cart7}items"));
         let many: Vec<_> = (0..99).map(|i| format!(r#"{{"get": {{"key": "k{i}"}}}}"#)).collect();
-        let problem =
-            refused_with(&format!(r#"{{"then": [{}]}}"#, many.join(",")), 422, "cross-slot");
+        let problem = assert_refused(&format!(r#"{{"then": [{}]}}"#, many.join(",")), 422, "cross-slot");
         assert!(problem.detail.len() < 1_000, "{}", problem.detail);
     }
 
     #[test]
-    fn bounds_are_kept_and_places_named() {
+    fn txn_limits_are_enforced_and_errors_name_their_position() {
         let gets = |count| vec![r#"{"get": {"key": "a"}}"#; count].join(",");
-        transaction(&format!(r#"{{"then": [{}]}}"#, gets(1_000))).expect("a thousand");
-        refused_with(&format!(r#"{{"then": [{}]}}"#, gets(1_001)), 422, "too-many-items");
+        parse_transaction(&format!(r#"{{"then": [{}]}}"#, gets(1_000))).expect("a thousand");
+        assert_refused(&format!(r#"{{"then": [{}]}}"#, gets(1_001)), 422, "too-many-items");
         let both = format!(r#"{{"then": [{}], "else": [{}]}}"#, gets(600), gets(401));
-        refused_with(&both, 422, "too-many-items");
-        refused_with("{}", 422, "too-many-items");
+        assert_refused(&both, 422, "too-many-items");
+        assert_refused("{}", 422, "too-many-items");
         let value = "v".repeat(1 << 20);
         let put = format!(r#"{{"put": {{"key": "a", "value": "{value}"}}}}"#);
-        transaction(&format!(r#"{{"then": [{put}]}}"#)).expect("a megabyte");
-        refused_with(&format!(r#"{{"then": [{put}, {put}]}}"#), 413, "too-large");
-        let problem = refused_with(r#"{"if": [{"key": "a"}]}"#, 400, "bad-condition");
+        parse_transaction(&format!(r#"{{"then": [{put}]}}"#)).expect("a megabyte");
+        assert_refused(&format!(r#"{{"then": [{put}, {put}]}}"#), 413, "too-large");
+        let problem = assert_refused(r#"{"if": [{"key": "a"}]}"#, 400, "bad-condition");
         assert!(problem.detail.starts_with("if[0] must have one of"), "{}", problem.detail);
         let own = r#"{"then": [{"delete": {"key": "a", "if": {"exists": true}}}]}"#;
-        refused_with(own, 400, "bad-condition");
+        assert_refused(own, 400, "bad-condition");
         let shape = "{\"then\": [\n{\"set\": {\"key\": \"a\"}}]}";
-        let problem = refused_with(shape, 400, "bad-json");
+        let problem = assert_refused(shape, 400, "bad-json");
         assert!(problem.detail.contains("line 2"), "{}", problem.detail);
-        refused_with("[]", 400, "bad-json");
+        assert_refused("[]", 400, "bad-json");
     }
 
     #[test]
@@ -255,12 +231,12 @@ mod tests {
             shard: ShardId(1),
             node: NodeId(1),
             leader: None,
-            term: steadfast_codec::types::Term::default(),
+            term: steadfast_codec::types::LeaderTerm::default(),
             applied: Revision(9),
             log_time: LogTime(1_000),
-            map_epoch: steadfast_codec::types::Epoch(1),
+            map_epoch: steadfast_codec::types::MapEpoch(1),
         };
-        let json = serde_json::to_value(answer(true, true, &results, &header)).expect("JSON");
+        let json = serde_json::to_value(txn_response(true, true, &results, &header)).expect("JSON");
         let expected = serde_json::json!({
             "succeeded": true,
             "revision": "9",
@@ -274,6 +250,6 @@ mod tests {
             ],
         });
         assert_eq!(json, expected);
-        assert_eq!(answer(false, false, &[], &header).revision, None);
+        assert_eq!(txn_response(false, false, &[], &header).revision, None);
     }
 }

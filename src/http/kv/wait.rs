@@ -3,41 +3,39 @@
 use std::time::Duration;
 
 use steadfast_codec::types::Key;
-use steadfast_raft::node::api::{Found, ShardResponse};
+use steadfast_raft::node::api::{FoundKey, ShardResponse};
 use steadfast_raft::service::Node;
 use steadfast_raft::service::blocking::{BlockingRead, WaitError};
 
-use super::condition::Versions;
-use crate::listener::Draining;
+use super::condition::ReadPreconditions;
+use crate::listener::DrainSignal;
 
-/// What a request waits for, and for how long.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Wait {
-    /// The key.
+pub(super) struct LongPoll {
     pub(super) key: Key,
     /// The client's versions. Without any it waits for the key to exist.
-    pub(super) versions: Versions,
-    /// How long to wait for something else.
-    pub(super) longest: Duration,
+    pub(super) versions: ReadPreconditions,
+    /// How long to wait for a change.
+    pub(super) wait_max: Duration,
     /// How long each read may take.
     pub(super) timeout: Duration,
 }
 
-impl Wait {
-    pub(super) fn as_read(&self) -> BlockingRead<'_> {
-        BlockingRead { key: &self.key, longest: self.longest, timeout: self.timeout }
+impl LongPoll {
+    pub(super) fn as_blocking_read(&self) -> BlockingRead<'_> {
+        BlockingRead { key: &self.key, wait_max: self.wait_max, timeout: self.timeout }
     }
 }
 
 /// Reads the key once it is not what the client has. A stopping node responds at once, so that its clients move on.
-pub(super) async fn read(
+pub(super) async fn wait_and_read(
     node: &Node,
-    wait: &Wait,
-    mut draining: Draining,
-) -> Result<ShardResponse<Option<Found>>, WaitError> {
-    let has_changed = |found: Option<&Found>| match (&wait.versions.known, found) {
-        (Some(known), Some(found)) => !known.name(found.revision),
+    wait: &LongPoll,
+    mut draining: DrainSignal,
+) -> Result<ShardResponse<Option<FoundKey>>, WaitError> {
+    let has_changed = |found: Option<&FoundKey>| match (&wait.versions.if_none_match, found) {
+        (Some(known), Some(found)) => !known.matches(found.revision),
         (known, found) => known.is_some() || found.is_some(),
     };
-    node.get_when(wait.as_read(), has_changed, draining.begun()).await
+    node.get_when(wait.as_blocking_read(), has_changed, draining.wait()).await
 }

@@ -4,7 +4,7 @@ use steadfast_cli::api::problem::{Outcome, Problem, Retry};
 
 /// What is declared about a code.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ErrorSpec {
+pub(crate) struct ErrorCodeSpec {
     pub(crate) name: &'static str,
     /// The usual status, then any other.
     pub(crate) statuses: &'static [u16],
@@ -19,28 +19,16 @@ pub(crate) struct ErrorSpec {
 }
 
 impl ErrorCode {
-    /// Returns the problem with the declared title and hint.
     pub(crate) fn with_detail(self, detail: impl Into<String>) -> Box<Problem> {
         self.with_hint(detail, self.spec().hint)
     }
 
-    /// Returns the problem with a hint for this occurrence.
-    pub(crate) fn with_hint(
-        self,
-        detail: impl Into<String>,
-        hint: impl Into<String>,
-    ) -> Box<Problem> {
+    pub(crate) fn with_hint(self, detail: impl Into<String>, hint: impl Into<String>) -> Box<Problem> {
         self.with_title(self.spec().title, detail, hint)
     }
 
-    /// Returns the problem with a title and a hint for this occurrence.
-    pub(crate) fn with_title(
-        self,
-        title: &str,
-        detail: impl Into<String>,
-        hint: impl Into<String>,
-    ) -> Box<Problem> {
-        let ErrorSpec { name, statuses, .. } = *self.spec();
+    pub(crate) fn with_title(self, title: &str, detail: impl Into<String>, hint: impl Into<String>) -> Box<Problem> {
+        let ErrorCodeSpec { name, statuses, .. } = *self.spec();
         let (outcome, retry) = match statuses[0] {
             _ if self == Self::OutcomeUnknown => (Outcome::Unknown, Retry::Never),
             // The other timeouts are those of idempotent operations.
@@ -62,14 +50,13 @@ impl ErrorCode {
     }
 }
 
-/// Declares the codes. A variant's doc comment is its [`ErrorSpec::meaning`].
+/// Declares the codes. A variant's doc comment is its [`ErrorCodeSpec::meaning`].
 macro_rules! error_codes {
     ($(
         $(#[doc = $meaning:literal])+
         $variant:ident = $name:literal, $($status:literal)|+, $title:literal,
         advice: $advice:literal $(, hint: $hint:literal)?;
     )+) => {
-        /// The `code` of an error response.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(crate) enum ErrorCode {
             $($(#[doc = $meaning])+ $variant,)+
@@ -79,8 +66,8 @@ macro_rules! error_codes {
             /// All codes, sorted by name.
             pub(crate) const ALL: &[Self] = &[$(Self::$variant),+];
 
-            pub(crate) fn spec(self) -> &'static ErrorSpec {
-                const SPECS: &[ErrorSpec] = &[$(ErrorSpec {
+            pub(crate) fn spec(self) -> &'static ErrorCodeSpec {
+                const SPECS: &[ErrorCodeSpec] = &[$(ErrorCodeSpec {
                     name: $name,
                     statuses: &[$($status),+],
                     title: $title,
@@ -502,11 +489,11 @@ mod tests {
     #[test]
     fn the_reference_lists_every_code() {
         let rows = ErrorCode::ALL.iter().map(|code| {
-            let ErrorSpec { name, statuses, meaning, advice, .. } = *code.spec();
+            let ErrorCodeSpec { name, statuses, meaning, advice, .. } = *code.spec();
             let statuses: Vec<_> = statuses.iter().map(u16::to_string).collect();
             [format!("`{name}`"), statuses.join(", "), meaning.into(), advice.into()]
         });
-        crate::reference::check_table("error-codes.md", "Codes", rows);
+        crate::reference::assert_doc_table_matches("error-codes.md", "Codes", rows);
     }
 
     #[test]

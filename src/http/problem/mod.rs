@@ -14,18 +14,16 @@
 //! A read changes nothing, so any failure of one is a 503.
 
 use axum::body::Body;
-use axum::http::header::{
-    ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE,
-};
+use axum::http::header::{ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use serde::Serialize;
 use steadfast_cli::api::problem::{CONTENT_TYPE as PROBLEM_JSON, Leader, Outcome, Problem, Retry};
 use steadfast_codec::types::ShardId;
 use steadfast_raft::node::api::{
-    self, InitError, Redirect, Refusal, RequestError, Status, UnknownOutcome,
+    self, BootstrapError, LocalClusterStatus, Redirect, RequestError, RequestRefusal, UnknownOutcomeCause,
 };
-use steadfast_state::entry::namespace::Limit;
+use steadfast_state::entry::namespace::NamespaceLimit;
 
 pub(crate) use self::code::ErrorCode;
 
@@ -36,16 +34,13 @@ const RETRY_AFTER_S: HeaderValue = HeaderValue::from_static("1");
 
 /// The kind of request: the same error is less serious for a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RequestKind {
-    /// A read.
+pub(super) enum ReadOrWrite {
     Read,
-    /// A write.
     Write,
 }
 
-/// Turns a problem into a response.
-pub(super) fn response(problem: &Problem) -> Response {
-    let mut response = extended(problem.status, problem);
+pub(super) fn problem_response(problem: &Problem) -> Response {
+    let mut response = extended_problem_response(problem.status, problem);
     let headers = response.headers_mut();
     if problem.code == ErrorCode::EncodedBody.spec().name {
         headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
@@ -56,12 +51,10 @@ pub(super) fn response(problem: &Problem) -> Response {
     response
 }
 
-/// Returns a problem response with extra fields.
-pub(super) fn extended(status: u16, body: &impl Serialize) -> Response {
+pub(super) fn extended_problem_response(status: u16, body: &impl Serialize) -> Response {
     let body = serde_json::to_vec(body).expect("a problem has only strings and numbers");
     let mut response = Response::new(Body::from(body));
-    *response.status_mut() =
-        StatusCode::from_u16(status).expect("every status here is written as a literal");
+    *response.status_mut() = StatusCode::from_u16(status).expect("every status here is written as a literal");
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(PROBLEM_JSON));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -73,21 +66,20 @@ pub(super) fn extended(status: u16, body: &impl Serialize) -> Response {
     response
 }
 
-/// Reports that a key that is read holds something else than a plain value.
-pub(super) fn no_value() -> Box<Problem> {
+pub(super) fn not_a_string_error() -> Box<Problem> {
     ErrorCode::WrongType.with_detail("it holds a collection")
 }
 
 /// Reports what a key holds instead of a string, and how to read that.
-pub(super) fn wrong_type(kind: api::Kind) -> Box<Problem> {
+pub(super) fn wrong_type_error(kind: api::ValueType) -> Box<Problem> {
     let (what, command) = match kind {
-        api::Kind::String => ("a plain value", "GET KEY"),
-        api::Kind::Hash => ("a hash", "HGETALL KEY"),
-        api::Kind::List => ("a list", "LRANGE KEY 0 99"),
-        api::Kind::Set => ("a set", "SMEMBERS KEY"),
-        api::Kind::SortedSet => ("a sorted set", "ZRANGE KEY 0 99 WITHSCORES"),
-        api::Kind::Stream => ("a stream", "XRANGE KEY 0 + COUNT 100"),
-        api::Kind::Bloom => ("a Bloom filter", "BF.INFO KEY"),
+        api::ValueType::String => ("a plain value", "GET KEY"),
+        api::ValueType::Hash => ("a hash", "HGETALL KEY"),
+        api::ValueType::List => ("a list", "LRANGE KEY 0 99"),
+        api::ValueType::Set => ("a set", "SMEMBERS KEY"),
+        api::ValueType::SortedSet => ("a sorted set", "ZRANGE KEY 0 99 WITHSCORES"),
+        api::ValueType::Stream => ("a stream", "XRANGE KEY 0 + COUNT 100"),
+        api::ValueType::Bloom => ("a Bloom filter", "BF.INFO KEY"),
     };
     let words = command.split(' ').map(|word| format!("\"{word}\"")).collect::<Vec<_>>();
     let words = words.join(", ");
@@ -95,127 +87,120 @@ pub(super) fn wrong_type(kind: api::Kind) -> Box<Problem> {
     ErrorCode::WrongType.with_hint(format!("it holds {what}"), hint)
 }
 
-/// Reports that this node belongs to no cluster.
 pub(super) fn no_cluster() -> Box<Problem> {
-    ErrorCode::NoCluster.with_detail(Refusal::NoCluster.to_string())
+    ErrorCode::NoCluster.with_detail(RequestRefusal::NoCluster.to_string())
 }
 
-/// Reports that a handler panicked.
-pub(super) fn internal(mutates: bool) -> Box<Problem> {
+pub(super) fn panic_problem(mutates: bool) -> Box<Problem> {
     let problem = ErrorCode::Internal.with_detail("the request failed partway; see the node's log");
     if mutates { Box::new(Problem { outcome: Outcome::Unknown, ..*problem }) } else { problem }
 }
 
-/// Explains why a request about a key has no answer.
-pub(super) fn request_error(
+pub(super) fn request_error_to_problem(
     error: &RequestError,
-    wanted: RequestKind,
-    status: &Status,
+    wanted: ReadOrWrite,
+    status: &LocalClusterStatus,
 ) -> Box<Problem> {
     let detail = error.to_string();
     let mut problem = match error {
-        RequestError::Redirect(elsewhere) => return not_leader(elsewhere),
-        RequestError::NotApplied(Refusal::Forbidden { why }) => {
+        RequestError::Redirect(redirect) => return not_leader(redirect),
+        RequestError::NotApplied(RequestRefusal::Forbidden { why }) => {
             return ErrorCode::Forbidden.with_detail(why);
         }
-        RequestError::NotApplied(refusal) => {
-            Problem { retry: Retry::Safe, ..*of_refusal(refusal, detail) }
-        }
+        RequestError::NotApplied(refusal) => Problem { retry: Retry::Safe, ..*refusal_template(refusal, detail) },
         RequestError::Unknown(unknown) => {
             let status = match unknown {
-                UnknownOutcome::Deadline { .. }
-                | UnknownOutcome::LeaderChanged { .. }
-                | UnknownOutcome::ConnectionLost { .. } => 504,
-                UnknownOutcome::Halted { .. } => 500,
+                UnknownOutcomeCause::Deadline { .. }
+                | UnknownOutcomeCause::LeaderChanged { .. }
+                | UnknownOutcomeCause::ConnectionLost { .. } => 504,
+                UnknownOutcomeCause::Halted { .. } => 500,
             };
             Problem { status, ..*ErrorCode::OutcomeUnknown.with_detail(detail) }
         }
     };
-    if wanted == RequestKind::Read {
+    if wanted == ReadOrWrite::Read {
         (problem.status, problem.outcome, problem.retry) = (503, Outcome::NotApplied, Retry::Safe);
     }
-    Box::new(Problem { leader: leader_of(error, status), ..problem })
+    Box::new(Problem { leader: leader_for_error(error, status), ..problem })
 }
 
 /// Names the leader to a client that routes by itself.
-pub(super) fn not_leader(elsewhere: &Redirect) -> Box<Problem> {
-    let Redirect { node, leads, http, .. } = elsewhere;
-    let hint = if *leads {
+pub(super) fn not_leader(redirect: &Redirect) -> Box<Problem> {
+    let Redirect { node, is_leader, http, .. } = redirect;
+    let hint = if *is_leader {
         format!("send it to the leader at {http}, or without Steadfast-Route")
     } else {
         format!("{node} at {http} has a replica and knows the leader; or omit Steadfast-Route")
     };
-    let leader = leads.then(|| Leader { id: node.0, http: Some(http.clone()) });
-    Box::new(Problem { leader, ..*ErrorCode::NotLedHere.with_hint(elsewhere.to_string(), hint) })
+    let leader = is_leader.then(|| Leader { id: node.0, http: Some(http.clone()) });
+    Box::new(Problem { leader, ..*ErrorCode::NotLedHere.with_hint(redirect.to_string(), hint) })
 }
 
-/// Explains a failed bootstrap.
-pub(super) fn init_error(error: &InitError) -> Box<Problem> {
+pub(super) fn init_error_to_problem(error: &BootstrapError) -> Box<Problem> {
     let code = match error {
-        InitError::BadRequest(_) => ErrorCode::BadInit,
-        InitError::Conflict(_) => ErrorCode::InitConflict,
-        InitError::NotBegun(_) => ErrorCode::InitNotBegun,
-        InitError::Unavailable(_) => ErrorCode::InitUnfinished,
+        BootstrapError::BadRequest(_) => ErrorCode::BadInit,
+        BootstrapError::Conflict(_) => ErrorCode::InitConflict,
+        BootstrapError::NotBegun(_) => ErrorCode::InitNotBegun,
+        BootstrapError::Unavailable(_) => ErrorCode::InitUnfinished,
     };
     code.with_detail(error.to_string())
 }
 
-/// Explains why a request was not applied.
-fn of_refusal(refusal: &Refusal, detail: String) -> Box<Problem> {
+fn refusal_template(refusal: &RequestRefusal, detail: String) -> Box<Problem> {
     let code = match refusal {
-        Refusal::NoCluster => ErrorCode::NoCluster,
-        Refusal::Founding { .. } => ErrorCode::Founding,
-        Refusal::NoLeader { .. } => ErrorCode::NoLeader,
-        Refusal::TooStale { .. } => ErrorCode::TooStale,
-        Refusal::Behind { .. } => {
+        RequestRefusal::NoCluster => ErrorCode::NoCluster,
+        RequestRefusal::Bootstrapping { .. } => ErrorCode::Founding,
+        RequestRefusal::NoLeader { .. } => ErrorCode::NoLeader,
+        RequestRefusal::TooStale { .. } => ErrorCode::TooStale,
+        RequestRefusal::Behind { .. } => {
             let title = "The replica is behind the requested revision";
             let hint = "retry, raise the timeout, or read from a node that can reach the leader";
             return ErrorCode::TooStale.with_title(title, detail, hint);
         }
-        Refusal::Forbidden { .. } => ErrorCode::Forbidden,
-        Refusal::OverLimit(violation) => match violation.limit {
-            Limit::Quota => ErrorCode::NamespaceFull,
-            Limit::ValueSize => ErrorCode::ValueTooLarge,
+        RequestRefusal::Forbidden { .. } => ErrorCode::Forbidden,
+        RequestRefusal::OverLimit(violation) => match violation.limit {
+            NamespaceLimit::Quota => ErrorCode::NamespaceFull,
+            NamespaceLimit::ValueSize => ErrorCode::ValueTooLarge,
         },
-        Refusal::OldRelease => ErrorCode::OldRelease,
-        Refusal::Overloaded { .. } => ErrorCode::Overloaded,
-        Refusal::LogFull { .. } => ErrorCode::LogFull,
-        Refusal::DiskFull { .. } => ErrorCode::DiskFull,
-        Refusal::MemoryFull { .. } => ErrorCode::MemoryFull,
-        Refusal::KeyFull { .. } => ErrorCode::KeyFull,
-        Refusal::Stopping { .. } => ErrorCode::Stopping,
-        Refusal::Halted { .. } => ErrorCode::Halted,
+        RequestRefusal::OldRelease => ErrorCode::OldRelease,
+        RequestRefusal::Overloaded { .. } => ErrorCode::Overloaded,
+        RequestRefusal::LogFull { .. } => ErrorCode::LogFull,
+        RequestRefusal::DiskFull { .. } => ErrorCode::DiskFull,
+        RequestRefusal::MemoryFull { .. } => ErrorCode::MemoryFull,
+        RequestRefusal::KeyFull { .. } => ErrorCode::KeyFull,
+        RequestRefusal::Stopping { .. } => ErrorCode::Stopping,
+        RequestRefusal::Halted { .. } => ErrorCode::Halted,
     };
     code.with_detail(detail)
 }
 
 /// Returns the leader that a client could go to, as this node knows it.
-fn leader_of(error: &RequestError, status: &Status) -> Option<Leader> {
+fn leader_for_error(error: &RequestError, status: &LocalClusterStatus) -> Option<Leader> {
     let by_shard = |shard: &ShardId| status.shards.iter().find(|s| s.shard == *shard)?.leader;
     let node = match error {
         RequestError::NotApplied(refusal) => match refusal {
-            Refusal::NoLeader { shard, .. }
-            | Refusal::TooStale { shard, .. }
-            | Refusal::Behind { shard, .. }
-            | Refusal::Halted { shard, .. } => by_shard(shard),
-            Refusal::NoCluster
-            | Refusal::OldRelease
-            | Refusal::Forbidden { .. }
-            | Refusal::Founding { .. }
-            | Refusal::Overloaded { .. }
-            | Refusal::LogFull { .. }
-            | Refusal::DiskFull { .. }
-            | Refusal::MemoryFull { .. }
-            | Refusal::KeyFull { .. }
-            | Refusal::OverLimit(_)
-            | Refusal::Stopping { .. } => None,
+            RequestRefusal::NoLeader { shard, .. }
+            | RequestRefusal::TooStale { shard, .. }
+            | RequestRefusal::Behind { shard, .. }
+            | RequestRefusal::Halted { shard, .. } => by_shard(shard),
+            RequestRefusal::NoCluster
+            | RequestRefusal::OldRelease
+            | RequestRefusal::Forbidden { .. }
+            | RequestRefusal::Bootstrapping { .. }
+            | RequestRefusal::Overloaded { .. }
+            | RequestRefusal::LogFull { .. }
+            | RequestRefusal::DiskFull { .. }
+            | RequestRefusal::MemoryFull { .. }
+            | RequestRefusal::KeyFull { .. }
+            | RequestRefusal::OverLimit(_)
+            | RequestRefusal::Stopping { .. } => None,
         },
-        RequestError::Redirect(elsewhere) => Some(elsewhere.node).filter(|_| elsewhere.leads),
+        RequestError::Redirect(redirect) => Some(redirect.node).filter(|_| redirect.is_leader),
         RequestError::Unknown(unknown) => match unknown {
-            UnknownOutcome::Deadline { shard, .. }
-            | UnknownOutcome::LeaderChanged { shard }
-            | UnknownOutcome::Halted { shard, .. } => by_shard(shard),
-            UnknownOutcome::ConnectionLost { node } => Some(*node),
+            UnknownOutcomeCause::Deadline { shard, .. }
+            | UnknownOutcomeCause::LeaderChanged { shard }
+            | UnknownOutcomeCause::Halted { shard, .. } => by_shard(shard),
+            UnknownOutcomeCause::ConnectionLost { node } => Some(*node),
         },
     };
     node.map(|node| {
@@ -226,10 +211,10 @@ fn leader_of(error: &RequestError, status: &Status) -> Option<Leader> {
 
 #[cfg(test)]
 mod tests {
-    use steadfast_codec::types::{Epoch, NodeId, Revision};
-    use steadfast_raft::node::api::{Bound, NodeStatus};
-    use steadfast_raft::sys::net::Address;
-    use steadfast_state::entry::namespace::Violation;
+    use steadfast_codec::types::{MapEpoch, NodeId, Revision};
+    use steadfast_raft::node::api::{InflightLimit, NodeStatus};
+    use steadfast_raft::sys::net::PeerAddress;
+    use steadfast_state::entry::namespace::NamespaceViolation;
     use steadfast_state::machine::meta::NodePhase;
 
     use super::*;
@@ -237,19 +222,19 @@ mod tests {
     const SHARD: ShardId = ShardId(1);
     const NODE: NodeId = NodeId(2);
 
-    fn status() -> Status {
+    fn sample_status() -> LocalClusterStatus {
         let node = NodeStatus {
             node: NODE,
             phase: NodePhase::Active,
-            peer: Address("b:7401".to_owned()),
+            peer: PeerAddress("b:7401".to_owned()),
             http: Some("http://b:7301".to_owned()),
             heard_ms_ago: Some(3),
             unreachable: None,
         };
-        Status {
+        LocalClusterStatus {
             member: None,
             stopping: false,
-            map: Epoch(0),
+            map_version: MapEpoch(0),
             paused: false,
             nodes: vec![node],
             shards: vec![],
@@ -257,143 +242,127 @@ mod tests {
     }
 
     /// Every refusal, with what a client is told. The match below fails to compile if one is missing.
-    fn refusals() -> Vec<(Refusal, u16, &'static str)> {
+    fn all_refusals() -> Vec<(RequestRefusal, u16, &'static str)> {
         let why = "its log is damaged".to_owned();
         let all = vec![
-            (Refusal::NoCluster, 503, "no-cluster"),
-            (Refusal::Founding { shard: SHARD }, 503, "founding"),
-            (Refusal::NoLeader { shard: SHARD, waited_ms: 5_000 }, 503, "no-leader"),
-            (Refusal::TooStale { shard: SHARD, node: NODE, staleness_ms: None }, 503, "too-stale"),
+            (RequestRefusal::NoCluster, 503, "no-cluster"),
+            (RequestRefusal::Bootstrapping { shard: SHARD }, 503, "founding"),
+            (RequestRefusal::NoLeader { shard: SHARD, waited_ms: 5_000 }, 503, "no-leader"),
+            (RequestRefusal::TooStale { shard: SHARD, node: NODE, staleness_ms: None }, 503, "too-stale"),
             (
-                Refusal::Behind {
-                    shard: SHARD,
-                    node: NODE,
-                    applied: Revision(3),
-                    wanted: Revision(4),
-                },
+                RequestRefusal::Behind { shard: SHARD, node: NODE, applied: Revision(3), wanted: Revision(4) },
                 503,
                 "too-stale",
             ),
-            (Refusal::Overloaded { bound: Bound::Proposals }, 503, "overloaded"),
-            (Refusal::LogFull { node: NODE }, 503, "log-full"),
-            (Refusal::DiskFull { node: NODE }, 507, "disk-full"),
-            (Refusal::MemoryFull { node: NODE, bound_bytes: 1 }, 507, "memory-full"),
-            (Refusal::KeyFull { node: NODE, bytes_max: 1 }, 507, "key-full"),
-            (over(Limit::Quota), 507, "namespace-full"),
-            (over(Limit::ValueSize), 413, "value-too-large"),
-            (Refusal::OldRelease, 503, "old-release"),
-            (Refusal::Stopping { node: NODE }, 503, "stopping"),
-            (Refusal::Halted { shard: SHARD, node: NODE, why }, 503, "halted"),
+            (RequestRefusal::Overloaded { bound: InflightLimit::Proposals }, 503, "overloaded"),
+            (RequestRefusal::LogFull { node: NODE }, 503, "log-full"),
+            (RequestRefusal::DiskFull { node: NODE }, 507, "disk-full"),
+            (RequestRefusal::MemoryFull { node: NODE, bound_bytes: 1 }, 507, "memory-full"),
+            (RequestRefusal::KeyFull { node: NODE, bytes_max: 1 }, 507, "key-full"),
+            (over_limit_refusal(NamespaceLimit::Quota), 507, "namespace-full"),
+            (over_limit_refusal(NamespaceLimit::ValueSize), 413, "value-too-large"),
+            (RequestRefusal::OldRelease, 503, "old-release"),
+            (RequestRefusal::Stopping { node: NODE }, 503, "stopping"),
+            (RequestRefusal::Halted { shard: SHARD, node: NODE, why }, 503, "halted"),
         ];
         for (refusal, ..) in &all {
             match refusal {
-                Refusal::NoCluster
-                | Refusal::OldRelease
-                | Refusal::Forbidden { .. }
-                | Refusal::Founding { .. }
-                | Refusal::NoLeader { .. }
-                | Refusal::TooStale { .. }
-                | Refusal::Behind { .. }
-                | Refusal::Overloaded { .. }
-                | Refusal::LogFull { .. }
-                | Refusal::DiskFull { .. }
-                | Refusal::MemoryFull { .. }
-                | Refusal::KeyFull { .. }
-                | Refusal::OverLimit(_)
-                | Refusal::Stopping { .. }
-                | Refusal::Halted { .. } => {}
+                RequestRefusal::NoCluster
+                | RequestRefusal::OldRelease
+                | RequestRefusal::Forbidden { .. }
+                | RequestRefusal::Bootstrapping { .. }
+                | RequestRefusal::NoLeader { .. }
+                | RequestRefusal::TooStale { .. }
+                | RequestRefusal::Behind { .. }
+                | RequestRefusal::Overloaded { .. }
+                | RequestRefusal::LogFull { .. }
+                | RequestRefusal::DiskFull { .. }
+                | RequestRefusal::MemoryFull { .. }
+                | RequestRefusal::KeyFull { .. }
+                | RequestRefusal::OverLimit(_)
+                | RequestRefusal::Stopping { .. }
+                | RequestRefusal::Halted { .. } => {}
             }
         }
         all
     }
 
-    fn over(limit: Limit) -> Refusal {
-        Refusal::OverLimit(Violation { limit, bytes_max: 1, namespace: "n".into() }.into())
+    fn over_limit_refusal(limit: NamespaceLimit) -> RequestRefusal {
+        RequestRefusal::OverLimit(NamespaceViolation { limit, bytes_max: 1, namespace: "n".into() }.into())
     }
 
-    fn unknown_outcomes() -> Vec<(UnknownOutcome, u16)> {
+    fn all_unknown_outcomes() -> Vec<(UnknownOutcomeCause, u16)> {
         let all = vec![
-            (UnknownOutcome::Deadline { shard: SHARD, waited_ms: 5_000 }, 504),
-            (UnknownOutcome::LeaderChanged { shard: SHARD }, 504),
-            (UnknownOutcome::ConnectionLost { node: NODE }, 504),
-            (UnknownOutcome::Halted { shard: SHARD, why: "its disk failed".to_owned() }, 500),
+            (UnknownOutcomeCause::Deadline { shard: SHARD, waited_ms: 5_000 }, 504),
+            (UnknownOutcomeCause::LeaderChanged { shard: SHARD }, 504),
+            (UnknownOutcomeCause::ConnectionLost { node: NODE }, 504),
+            (UnknownOutcomeCause::Halted { shard: SHARD, why: "its disk failed".to_owned() }, 500),
         ];
         for (unknown, _) in &all {
             match unknown {
-                UnknownOutcome::Deadline { .. }
-                | UnknownOutcome::LeaderChanged { .. }
-                | UnknownOutcome::ConnectionLost { .. }
-                | UnknownOutcome::Halted { .. } => {}
+                UnknownOutcomeCause::Deadline { .. }
+                | UnknownOutcomeCause::LeaderChanged { .. }
+                | UnknownOutcomeCause::ConnectionLost { .. }
+                | UnknownOutcomeCause::Halted { .. } => {}
             }
         }
         all
     }
 
     #[test]
-    fn a_refused_write_was_not_applied_and_may_be_sent_again() {
-        for (refusal, http_status, code) in refusals() {
+    fn a_refused_write_is_not_applied_and_retryable() {
+        for (refusal, http_status, code) in all_refusals() {
             let detail = refusal.to_string();
             let problem =
-                request_error(&RequestError::NotApplied(refusal), RequestKind::Write, &status());
+                request_error_to_problem(&RequestError::NotApplied(refusal), ReadOrWrite::Write, &sample_status());
             assert_eq!((problem.status, problem.code.as_str()), (http_status, code));
-            assert_eq!(
-                (problem.outcome, problem.retry),
-                (Outcome::NotApplied, Retry::Safe),
-                "{code}"
-            );
+            assert_eq!((problem.outcome, problem.retry), (Outcome::NotApplied, Retry::Safe), "{code}");
             assert_eq!(problem.detail, detail);
-            let retry_after = response(&problem).headers().contains_key(RETRY_AFTER);
+            let retry_after = problem_response(&problem).headers().contains_key(RETRY_AFTER);
             assert_eq!(retry_after, http_status == 503, "{code}");
         }
     }
 
     #[test]
     fn unknown_write_outcome_is_not_retryable() {
-        for (unknown, http_status) in unknown_outcomes() {
+        for (unknown, http_status) in all_unknown_outcomes() {
             let problem =
-                request_error(&RequestError::Unknown(unknown), RequestKind::Write, &status());
+                request_error_to_problem(&RequestError::Unknown(unknown), ReadOrWrite::Write, &sample_status());
             assert_eq!((problem.status, problem.code.as_str()), (http_status, "outcome-unknown"));
             assert_eq!((problem.outcome, problem.retry), (Outcome::Unknown, Retry::Never));
-            assert!(!response(&problem).headers().contains_key(RETRY_AFTER));
+            assert!(!problem_response(&problem).headers().contains_key(RETRY_AFTER));
         }
     }
 
     #[test]
-    fn a_read_that_fails_is_a_503_whatever_stopped_it() {
-        let refused = refusals().into_iter().map(|(refusal, ..)| RequestError::NotApplied(refusal));
-        let doubted =
-            unknown_outcomes().into_iter().map(|(unknown, _)| RequestError::Unknown(unknown));
+    fn every_read_failure_is_a_503() {
+        let refused = all_refusals().into_iter().map(|(refusal, ..)| RequestError::NotApplied(refusal));
+        let doubted = all_unknown_outcomes().into_iter().map(|(unknown, _)| RequestError::Unknown(unknown));
         for error in refused.chain(doubted) {
-            let problem = request_error(&error, RequestKind::Read, &status());
+            let problem = request_error_to_problem(&error, ReadOrWrite::Read, &sample_status());
             assert_eq!(problem.status, 503, "{error}");
-            assert_eq!(
-                (problem.outcome, problem.retry),
-                (Outcome::NotApplied, Retry::Safe),
-                "{error}"
-            );
+            assert_eq!((problem.outcome, problem.retry), (Outcome::NotApplied, Retry::Safe), "{error}");
         }
     }
 
     #[test]
     fn the_leader_is_named_where_it_is_known() {
-        let error = RequestError::Unknown(UnknownOutcome::ConnectionLost { node: NODE });
-        let problem = request_error(&error, RequestKind::Write, &status());
+        let error = RequestError::Unknown(UnknownOutcomeCause::ConnectionLost { node: NODE });
+        let problem = request_error_to_problem(&error, ReadOrWrite::Write, &sample_status());
         let leader = Leader { id: 2, http: Some("http://b:7301".to_owned()) };
         assert_eq!(problem.leader, Some(leader));
-        let error = RequestError::NotApplied(Refusal::NoLeader { shard: SHARD, waited_ms: 1 });
-        assert_eq!(request_error(&error, RequestKind::Write, &status()).leader, None);
+        let error = RequestError::NotApplied(RequestRefusal::NoLeader { shard: SHARD, waited_ms: 1 });
+        assert_eq!(request_error_to_problem(&error, ReadOrWrite::Write, &sample_status()).leader, None);
     }
 
     #[test]
-    fn a_request_that_is_not_to_be_forwarded_learns_the_leader() {
+    fn an_unforwarded_request_is_told_the_leader() {
         let http = "http://b:7301".to_owned();
-        for (leads, leader) in
-            [(true, Some(Leader { id: 2, http: Some(http.clone()) })), (false, None)]
-        {
-            let elsewhere = Redirect { shard: SHARD, node: NODE, leads, http: http.clone() };
-            let error = RequestError::Redirect(elsewhere);
-            for wanted in [RequestKind::Read, RequestKind::Write] {
-                let problem = request_error(&error, wanted, &status());
+        for (is_leader, leader) in [(true, Some(Leader { id: 2, http: Some(http.clone()) })), (false, None)] {
+            let redirect = Redirect { shard: SHARD, node: NODE, is_leader, http: http.clone() };
+            let error = RequestError::Redirect(redirect);
+            for wanted in [ReadOrWrite::Read, ReadOrWrite::Write] {
+                let problem = request_error_to_problem(&error, wanted, &sample_status());
                 assert_eq!((problem.status, problem.code.as_str()), (421, "not-led-here"));
                 assert_eq!((problem.outcome, problem.retry), (Outcome::NotApplied, Retry::Never));
                 assert_eq!(problem.leader, leader);
@@ -404,23 +373,23 @@ mod tests {
 
     #[test]
     fn failed_bootstrap_reports_whether_to_retry() {
-        let check = |error: InitError, http_status: u16, outcome: Outcome, retry: Retry| {
-            let problem = init_error(&error);
+        let check = |error: BootstrapError, http_status: u16, outcome: Outcome, retry: Retry| {
+            let problem = init_error_to_problem(&error);
             assert_eq!(problem.status, http_status);
             assert_eq!((problem.outcome, problem.retry), (outcome, retry));
             assert_eq!(problem.detail, error.to_string());
         };
         let text = || "n2 at b:7401 says no".to_owned();
-        check(InitError::BadRequest(text()), 400, Outcome::NotApplied, Retry::Never);
-        check(InitError::Conflict(text()), 409, Outcome::NotApplied, Retry::Never);
-        check(InitError::NotBegun(text()), 503, Outcome::NotApplied, Retry::Safe);
-        check(InitError::Unavailable(text()), 504, Outcome::Unknown, Retry::Safe);
+        check(BootstrapError::BadRequest(text()), 400, Outcome::NotApplied, Retry::Never);
+        check(BootstrapError::Conflict(text()), 409, Outcome::NotApplied, Retry::Never);
+        check(BootstrapError::NotBegun(text()), 503, Outcome::NotApplied, Retry::Safe);
+        check(BootstrapError::Unavailable(text()), 504, Outcome::Unknown, Retry::Safe);
     }
 
     #[test]
     fn a_panic_leaves_a_write_unknown() {
-        assert_eq!(internal(true).outcome, Outcome::Unknown);
-        assert_eq!(internal(false).outcome, Outcome::NotApplied);
+        assert_eq!(panic_problem(true).outcome, Outcome::Unknown);
+        assert_eq!(panic_problem(false).outcome, Outcome::NotApplied);
     }
 
     #[test]
@@ -432,7 +401,7 @@ mod tests {
             "outcome": "not_applied", "retry": "never", "hint": "hint",
         });
         assert_eq!(json, expected);
-        let response = response(&problem);
+        let response = problem_response(&problem);
         assert_eq!(response.headers()[CONTENT_TYPE], "application/problem+json");
     }
 }

@@ -6,301 +6,295 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_state::commands::args::{NOT_AN_INTEGER, echoed, integer};
-use steadfast_state::entry::access::{Grant, User, Users};
-use steadfast_state::entry::call::Output;
+use steadfast_state::commands::args::{NOT_AN_INTEGER, parse_integer, truncate_for_error};
+use steadfast_state::entry::access::{RoleGrant, UserDirectory, UserRecord};
+use steadfast_state::entry::call::CallReply;
 use steadfast_state::failure::{Failure, FailureKind};
-use steadfast_state::permissions::Need;
+use steadfast_state::permissions::RequiredAccess;
 use tokio::time::Instant;
 
-use crate::access::audit::Refused;
-use crate::access::edit::{self, Edit, EditError, UserEdit};
+use crate::access::audit::DenialRecord;
+use crate::access::edit::{self, AclChange, AclChangeError, UserChange};
 use crate::access::{DEFAULT_USER, secret};
 use crate::resp::command::CommandFlag::{Admin, Audit};
-use crate::resp::command::CommandHandler::{Async, Now};
-use crate::resp::command::{CommandTable, HandlerResult, Invocation, MANY, Subcommand, is_word};
-use crate::resp::port::Port;
-use crate::resp::reply::{count, map, text};
+use crate::resp::command::ConnectionCommandHandler::{Async, Immediate};
+use crate::resp::command::{CommandInvocation, CommandTable, HandlerResult, Subcommand, UNLIMITED_ARGS, is_keyword};
+use crate::resp::port::RedisPortState;
+use crate::resp::reply::{count_reply, map_reply, text_reply};
 
 #[rustfmt::skip]
 pub(super) const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand("CAT", 0..=1, &[], Now(list_category)),
-    Subcommand("DELUSER", 1..=MANY, &[Admin, Audit("ACL DELUSER")], Async(|it| Box::pin(delete_users(it)))),
-    Subcommand("DRYRUN", 2..=MANY, &[Admin], Now(dry_run)),
-    Subcommand("GENPASS", 0..=1, &[], Now(generate_password)),
-    Subcommand("GETUSER", 1..=1, &[Admin], Now(get_user)),
-    Subcommand("LIST", 0..=0, &[Admin], Now(list_users)),
-    Subcommand("LOG", 0..=1, &[Admin, Audit("ACL LOG RESET")], Now(log)),
+    Subcommand("CAT", 0..=1, &[], Immediate(acl_cat)),
+    Subcommand("DELUSER", 1..=UNLIMITED_ARGS, &[Admin, Audit("ACL DELUSER")], Async(|it| Box::pin(delete_users(it)))),
+    Subcommand("DRYRUN", 2..=UNLIMITED_ARGS, &[Admin], Immediate(acl_dryrun)),
+    Subcommand("GENPASS", 0..=1, &[], Immediate(generate_password)),
+    Subcommand("GETUSER", 1..=1, &[Admin], Immediate(get_user)),
+    Subcommand("LIST", 0..=0, &[Admin], Immediate(list_users)),
+    Subcommand("LOG", 0..=1, &[Admin, Audit("ACL LOG RESET")], Immediate(acl_log)),
     // Each change is on disk before it is answered.
-    Subcommand("SAVE", 0..=0, &[Admin], Now(|_| Ok(Output::Done))),
-    Subcommand("SETUSER", 1..=MANY, &[Admin, Audit("ACL SETUSER")], Async(|it| Box::pin(set_user(it)))),
-    Subcommand("USERS", 0..=0, &[Admin], Now(|it| Ok(list(known(&it.session.port)?.users.keys())))),
-    Subcommand("WHOAMI", 0..=0, &[], Now(who_am_i)),
+    Subcommand("SAVE", 0..=0, &[Admin], Immediate(|_| Ok(CallReply::Done))),
+    Subcommand("SETUSER", 1..=UNLIMITED_ARGS, &[Admin, Audit("ACL SETUSER")], Async(|it| Box::pin(set_user(it)))),
+    Subcommand("USERS", 0..=0, &[Admin], Immediate(|it| Ok(text_list_reply(known_users(&it.session.port)?.users.keys())))),
+    Subcommand("WHOAMI", 0..=0, &[], Immediate(acl_whoami)),
 ];
 
-fn list(texts: impl IntoIterator<Item: AsRef<str>>) -> Output {
-    Output::List(texts.into_iter().map(|it| text(it.as_ref())).collect())
+fn text_list_reply(texts: impl IntoIterator<Item: AsRef<str>>) -> CallReply {
+    CallReply::List(texts.into_iter().map(|it| text_reply(it.as_ref())).collect())
 }
 
-fn who_am_i(it: Invocation<'_>) -> HandlerResult {
-    Ok(it.session.login.actor.user.as_deref().map_or(Output::Nil, text))
+fn acl_whoami(it: CommandInvocation<'_>) -> HandlerResult {
+    Ok(it.session.login.actor.user.as_deref().map_or(CallReply::Nil, text_reply))
 }
 
-fn list_category(Invocation { table, args, .. }: Invocation<'_>) -> HandlerResult {
-    let [asked] = args else { return Ok(list(groups(table))) };
+fn acl_cat(CommandInvocation { table, args, .. }: CommandInvocation<'_>) -> HandlerResult {
+    let [asked] = args else { return Ok(text_list_reply(acl_category_names(table))) };
     let group = format!("@{}", asked.to_ascii_lowercase().escape_ascii());
-    let named = table.permissions().filter(|it| it.is_named_by(&group));
+    let named = table.permissions().filter(|it| it.matches_rule(&group));
     let names: Vec<_> = named.map(|it| it.name.to_ascii_lowercase()).collect();
     if names.is_empty() {
-        return Err(format!("Unknown category '{}'", echoed(asked)).into());
+        return Err(format!("Unknown category '{}'", truncate_for_error(asked)).into());
     }
-    Ok(list(names))
+    Ok(text_list_reply(names))
 }
 
-fn generate_password(it: Invocation<'_>) -> HandlerResult {
-    let bits = Some(number(it.args, 256)?).filter(|bits| (1..=4_096).contains(bits));
-    let bits = bits.ok_or("ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096")?;
-    let digits = secret::random::<512>().map(|byte| format!("{byte:02x}")).concat();
-    Ok(text(&digits[..bits.div_ceil(4)]))
+fn generate_password(it: CommandInvocation<'_>) -> HandlerResult {
+    let bits = Some(parse_optional_count(it.args, 256)?).filter(|bits| (1..=4_096).contains(bits));
+    let bits = bits.ok_or(
+        "ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096",
+    )?;
+    let digits = secret::random_bytes::<512>().map(|byte| format!("{byte:02x}")).concat();
+    Ok(text_reply(&digits[..bits.div_ceil(4)]))
 }
 
-fn list_users(it: Invocation<'_>) -> HandlerResult {
-    let users = known(&it.session.port)?;
-    Ok(list(users.users.keys().map(|name| describe(&users, name))))
+fn list_users(it: CommandInvocation<'_>) -> HandlerResult {
+    let users = known_users(&it.session.port)?;
+    Ok(text_list_reply(users.users.keys().map(|name| format_acl_list_line(&users, name))))
 }
 
-fn get_user(it: Invocation<'_>) -> HandlerResult {
-    let users = known(&it.session.port)?;
+fn get_user(it: CommandInvocation<'_>) -> HandlerResult {
+    let users = known_users(&it.session.port)?;
     let user = users.users.get(&*String::from_utf8_lossy(&it.args[0]));
-    Ok(user.map_or(Output::Nil, |user| shown(&users, user)))
+    Ok(user.map_or(CallReply::Nil, |user| getuser_reply(&users, user)))
 }
 
-fn log(it: Invocation<'_>) -> HandlerResult {
-    let (audit, now_ms) = (&it.session.port.gate.audit, it.session.port.node.wall_ms());
-    if it.args.first().is_some_and(|arg| is_word(arg, "RESET")) {
-        audit.forget_recent();
-        return Ok(Output::Done);
+fn acl_log(it: CommandInvocation<'_>) -> HandlerResult {
+    let (audit, now_ms) = (&it.session.port.authenticator.audit, it.session.port.node.wall_ms());
+    if it.args.first().is_some_and(|arg| is_keyword(arg, "RESET")) {
+        audit.clear_recent();
+        return Ok(CallReply::Done);
     }
-    let recent = audit.recent();
-    Ok(Output::List(
-        recent.iter().take(number(it.args, 10)?).map(|it| logged(it, now_ms)).collect(),
+    let recent = audit.recent_denials();
+    Ok(CallReply::List(
+        recent.iter().take(parse_optional_count(it.args, 10)?).map(|it| acl_log_entry(it, now_ms)).collect(),
     ))
 }
 
 /// Says whether a user may run a command.
-fn dry_run(Invocation { session, table, args, .. }: Invocation<'_>) -> HandlerResult {
-    let (users, name, command) = (known(&session.port)?, &args[0], &args[1..]);
-    let not_found =
-        |what, word: &[u8]| Failure::from(format!("{what} '{}' not found", echoed(word)));
+fn acl_dryrun(CommandInvocation { session, table, args, .. }: CommandInvocation<'_>) -> HandlerResult {
+    let (users, name, command) = (known_users(&session.port)?, &args[0], &args[1..]);
+    let not_found = |what, arg: &[u8]| Failure::from(format!("{what} '{}' not found", truncate_for_error(arg)));
     let user = users.users.get(&*String::from_utf8_lossy(name));
     let user = user.ok_or_else(|| not_found("User", name))?;
     table
         .permissions()
         .find(|it| command[0].eq_ignore_ascii_case(it.name.as_bytes()))
         .ok_or_else(|| not_found("Command", &command[0]))?;
-    let rights = users.rights(user);
-    Ok(match table.check(&rights, command) {
-        Err(denied) if !rights.is_admin() => text(&denied.to_string()),
-        Ok(()) | Err(_) => Output::Done,
+    let rights = users.rights_of(user);
+    Ok(match table.check_rights(&rights, command) {
+        Err(denied) if !rights.is_admin() => text_reply(&denied.to_string()),
+        Ok(()) | Err(_) => CallReply::Done,
     })
 }
 
-/// Returns the first word as a number, if there is one. A negative one counts as 0.
-fn number(words: &[Bytes], default: usize) -> Result<usize, Failure> {
-    let Some(word) = words.first() else { return Ok(default) };
-    Ok(usize::try_from(integer(word).ok_or(NOT_AN_INTEGER)?).unwrap_or(0))
+/// Returns the first argument as a number, if there is one. A negative one counts as 0.
+fn parse_optional_count(args: &[Bytes], default: usize) -> Result<usize, Failure> {
+    let Some(arg) = args.first() else { return Ok(default) };
+    Ok(usize::try_from(parse_integer(arg).ok_or(NOT_AN_INTEGER)?).unwrap_or(0))
 }
 
-fn groups(table: CommandTable) -> BTreeSet<&'static str> {
+fn acl_category_names(table: CommandTable) -> BTreeSet<&'static str> {
     table.permissions().map(|it| it.category.name()).chain(["read", "write", "dangerous"]).collect()
 }
 
 /// Returns the users that this node knows, `default` among them.
-fn known(port: &Port) -> Result<Users, Failure> {
-    let users =
-        port.node.users().map_err(|why| Failure::new(FailureKind::Loading, why.to_string()))?;
-    let mut users = Users::clone(&users);
-    let own = Grant { is_admin: true, ..Grant::default() }.into();
-    users.users.insert(DEFAULT_USER.to_owned(), User { is_enabled: true, own, ..User::default() });
+fn known_users(port: &RedisPortState) -> Result<UserDirectory, Failure> {
+    let users = port.node.users().map_err(|why| Failure::new(FailureKind::Loading, why.to_string()))?;
+    let mut users = UserDirectory::clone(&users);
+    let direct_grant = RoleGrant { is_admin: true, ..RoleGrant::default() }.into();
+    users.users.insert(DEFAULT_USER.to_owned(), UserRecord { is_enabled: true, direct_grant, ..UserRecord::default() });
     Ok(users)
 }
 
-async fn set_user(Invocation { session, table, args, .. }: Invocation<'_>) -> HandlerResult {
+async fn set_user(CommandInvocation { session, table, args, .. }: CommandInvocation<'_>) -> HandlerResult {
     let (port, name, rules) = (&session.port, &args[0], &args[1..]);
     // Report the rule's position, not its text: it may be a password missing its `>`.
-    let parsed = rules.iter().zip(1..).map(|(rule, place)| {
-        parse(table, rule).map_err(|why| format!("Error in ACL SETUSER modifier {place}: {why}"))
-    });
+    let parsed = rules
+        .iter()
+        .zip(1..)
+        .map(|(rule, place)| parse(table, rule).map_err(|why| format!("Error in ACL SETUSER modifier {place}: {why}")));
     let (name, edits) = (&*String::from_utf8_lossy(name), parsed.collect::<Result<_, _>>()?);
-    let edit = Edit::SetUser { name, starts_enabled: false, edits };
+    let edit = AclChange::SetUser { name, starts_enabled: false, edits };
     let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
-    let edited = port.gate.edit(&session.login.node, &edit, deadline).await;
-    edited.map(|_| Output::Done).map_err(|error| failure(port, &error))
+    let edited = port.authenticator.change_acl(&session.login.node, &edit, deadline).await;
+    edited.map(|_| CallReply::Done).map_err(|error| edit_error_to_failure(port, &error))
 }
 
-async fn delete_users(it: Invocation<'_>) -> HandlerResult {
+async fn delete_users(it: CommandInvocation<'_>) -> HandlerResult {
     let (port, login) = (&it.session.port, &it.session.login);
     let mut deleted = 0;
     for name in it.args {
-        let (name, deadline) =
-            (String::from_utf8_lossy(name), Instant::now() + limits::WRITE_TIMEOUT_DEFAULT);
-        match port.gate.edit(&login.node, &Edit::DeleteUser(&name), deadline).await {
+        let (name, deadline) = (String::from_utf8_lossy(name), Instant::now() + limits::WRITE_TIMEOUT_DEFAULT);
+        match port.authenticator.change_acl(&login.node, &AclChange::DeleteUser(&name), deadline).await {
             Ok(_) => deleted += 1,
-            Err(EditError::NotFound(..)) => {}
-            Err(error) if deleted == 0 => return Err(failure(port, &error)),
+            Err(AclChangeError::NotFound(..)) => {}
+            Err(error) if deleted == 0 => return Err(edit_error_to_failure(port, &error)),
             Err(error) => {
                 let why = format!("{deleted} users are deleted, then: {error}");
                 return Err(Failure::new(FailureKind::OutcomeUnknown, why));
             }
         }
     }
-    Ok(Output::Integer(deleted))
+    Ok(CallReply::Integer(deleted))
 }
 
-fn failure(port: &Port, error: &EditError) -> Failure {
+fn edit_error_to_failure(port: &RedisPortState, error: &AclChangeError) -> Failure {
     match error {
-        EditError::Request(error) => port.failure(error, None, true),
-        EditError::Invalid(_) | EditError::NotFound(..) | EditError::InUse(_) => {
+        AclChangeError::Request(error) => port.error_reply(error, None, true),
+        AclChangeError::Invalid(_) | AclChangeError::NotFound(..) | AclChangeError::InUse(_) => {
             error.to_string().into()
         }
     }
 }
 
-fn parse(table: CommandTable, rule: &Bytes) -> Result<UserEdit, EditError> {
-    let invalid = |why: &str| Err(EditError::Invalid(why.to_owned()));
+fn parse(table: CommandTable, rule: &Bytes) -> Result<UserChange, AclChangeError> {
+    let invalid = |why: &str| Err(AclChangeError::Invalid(why.to_owned()));
     let rule = match (rule.first(), str::from_utf8(rule)) {
-        (Some(b'>'), _) => return Ok(UserEdit::AddPassword(rule.slice(1..))),
-        (Some(b'<'), _) => return Ok(UserEdit::RemovePassword(rule.slice(1..))),
+        (Some(b'>'), _) => return Ok(UserChange::AddPassword(rule.slice(1..))),
+        (Some(b'<'), _) => return Ok(UserChange::RemovePassword(rule.slice(1..))),
         (Some(b'#' | b'!'), _) => {
             return invalid("passwords are hashed by Argon2id: give them as >password");
         }
         (Some(b'('), _) => {
             return invalid("there are no selectors: give the user roles, by `steadfast user set`");
         }
-        (Some(b'+' | b'-'), Ok(rule)) => return commands(table, rule),
-        (Some(b'&'), Ok(rule)) => return channels(&rule[1..]),
+        (Some(b'+' | b'-'), Ok(rule)) => return parse_command_rule_edit(table, rule),
+        (Some(b'&'), Ok(rule)) => return parse_channel_rule(&rule[1..]),
         (_, Ok(rule)) => rule,
         (_, Err(_)) => return invalid("it is not UTF-8"),
     };
     if let Some((how, pattern)) = rule.split_once('~') {
         return match how.to_ascii_uppercase().as_str() {
-            "" | "%RW" | "%WR" => keys(pattern, true),
-            "%R" => keys(pattern, false),
+            "" | "%RW" | "%WR" => parse_key_rule(pattern, true),
+            "%R" => parse_key_rule(pattern, false),
             "%W" => invalid("who may write a key may read it: use ~pattern"),
             _ => invalid("Syntax error"),
         };
     }
     match rule.to_ascii_lowercase().as_str() {
-        "on" => Ok(UserEdit::Enable(true)),
-        "off" => Ok(UserEdit::Enable(false)),
-        "reset" => Ok(UserEdit::Reset),
-        "resetpass" => Ok(UserEdit::ClearPasswords),
+        "on" => Ok(UserChange::Enable(true)),
+        "off" => Ok(UserChange::Enable(false)),
+        "reset" => Ok(UserChange::Reset),
+        "resetpass" => Ok(UserChange::ClearPasswords),
         "nopass" => invalid("every user needs a password or a token"),
-        "allkeys" => keys("*", true),
-        "allchannels" => channels("*"),
-        "allcommands" => commands(table, "+@all"),
-        "nocommands" => commands(table, "-@all"),
-        "resetkeys" => {
-            Ok(own(|it| (it.is_admin, it.read, it.write, it.watch) = Default::default()))
-        }
-        "resetchannels" => Ok(own(|it| (it.is_admin, it.channels) = Default::default())),
-        "clearselectors" => Ok(UserEdit::Roles(BTreeSet::new())),
+        "allkeys" => parse_key_rule("*", true),
+        "allchannels" => parse_channel_rule("*"),
+        "allcommands" => parse_command_rule_edit(table, "+@all"),
+        "nocommands" => parse_command_rule_edit(table, "-@all"),
+        "resetkeys" => Ok(grant_change(|it| (it.is_admin, it.read, it.write, it.watch) = Default::default())),
+        "resetchannels" => Ok(grant_change(|it| (it.is_admin, it.channels) = Default::default())),
+        "clearselectors" => Ok(UserChange::Roles(BTreeSet::new())),
         // RESTORE payloads are always checked.
-        "sanitize-payload" | "skip-sanitize-payload" => Ok(own(|_| {})),
+        "sanitize-payload" | "skip-sanitize-payload" => Ok(grant_change(|_| {})),
         _ => invalid("Syntax error"),
     }
 }
 
-fn own(change: impl Fn(&mut Grant) + Send + Sync + 'static) -> UserEdit {
-    UserEdit::Own(Box::new(change))
+fn grant_change(change: impl Fn(&mut RoleGrant) + Send + Sync + 'static) -> UserChange {
+    UserChange::EditGrant(Box::new(change))
 }
 
 /// Puts an item last in a list, once.
-fn add(list: &mut Vec<String>, item: &str) {
+fn push_unique(list: &mut Vec<String>, item: &str) {
     list.retain(|other| other != item);
     list.push(item.to_owned());
 }
 
-fn keys(pattern: &str, writes: bool) -> Result<UserEdit, EditError> {
-    let prefix = prefix_of(pattern)?;
-    Ok(own(move |grant| {
-        add(if writes { &mut grant.write } else { &mut grant.read }, &prefix);
-        add(&mut grant.watch, &prefix);
+fn parse_key_rule(pattern: &str, writes: bool) -> Result<UserChange, AclChangeError> {
+    let prefix = pattern_to_prefix(pattern)?;
+    Ok(grant_change(move |grant| {
+        push_unique(if writes { &mut grant.write } else { &mut grant.read }, &prefix);
+        push_unique(&mut grant.watch, &prefix);
     }))
 }
 
-fn channels(pattern: &str) -> Result<UserEdit, EditError> {
-    let prefix = prefix_of(pattern)?;
-    Ok(own(move |grant| add(&mut grant.channels, &prefix)))
+fn parse_channel_rule(pattern: &str) -> Result<UserChange, AclChangeError> {
+    let prefix = pattern_to_prefix(pattern)?;
+    Ok(grant_change(move |grant| push_unique(&mut grant.channels, &prefix)))
 }
 
-fn commands(table: CommandTable, rule: &str) -> Result<UserEdit, EditError> {
+fn parse_command_rule_edit(table: CommandTable, rule: &str) -> Result<UserChange, AclChangeError> {
     if rule.eq_ignore_ascii_case("+@admin") {
-        return Ok(own(|grant| grant.is_admin = true));
+        return Ok(grant_change(|grant| grant.is_admin = true));
     }
-    let rule = command_rule(table, rule)?;
-    Ok(own(move |grant| {
+    let rule = normalize_command_rule(table, rule)?;
+    Ok(grant_change(move |grant| {
         // Rules do not restrict administrators, so removing a command revokes that status.
         grant.is_admin &= rule.starts_with('+');
         if rule.ends_with("@all") {
             grant.commands.clear();
         }
-        add(&mut grant.commands, &rule);
+        push_unique(&mut grant.commands, &rule);
     }))
 }
 
-fn prefix_of(pattern: &str) -> Result<String, EditError> {
+fn pattern_to_prefix(pattern: &str) -> Result<String, AclChangeError> {
     if !pattern.ends_with('*') || pattern.contains(['?', '[', '\\']) {
-        return Err(EditError::Invalid(
+        return Err(AclChangeError::Invalid(
             "rights go by prefixes: a pattern is a text and one star, as in app:*".to_owned(),
         ));
     }
-    edit::prefix(pattern)
+    edit::parse_prefix(pattern)
 }
 
 /// Returns the stored form of a command rule, if it is valid. No sign means allow.
-pub(super) fn command_rule(table: CommandTable, rule: &str) -> Result<String, EditError> {
+pub(super) fn normalize_command_rule(table: CommandTable, rule: &str) -> Result<String, AclChangeError> {
     let sign = if rule.starts_with('-') { '-' } else { '+' };
     let name = rule.strip_prefix(sign).unwrap_or(rule).to_ascii_lowercase();
-    let needs: BTreeSet<Need> = match name.split_once('|') {
-        Some((command, subcommand)) => fixed_need(table, command, subcommand).into_iter().collect(),
-        None => table.permissions().filter(|it| it.is_named_by(&name)).map(|it| it.need).collect(),
+    let needs: BTreeSet<RequiredAccess> = match name.split_once('|') {
+        Some((command, subcommand)) => fixed_required_access(table, command, subcommand).into_iter().collect(),
+        None => table.permissions().filter(|it| it.matches_rule(&name)).map(|it| it.access).collect(),
     };
     let why = match (sign, needs.first(), needs.last()) {
         (_, None, _) => {
-            let groups: Vec<_> = groups(table).into_iter().collect();
-            format!(
-                "Unknown command or category name in ACL; there are @all, @{}",
-                groups.join(", @")
-            )
+            let groups: Vec<_> = acl_category_names(table).into_iter().collect();
+            format!("Unknown command or category name in ACL; there are @all, @{}", groups.join(", @"))
         }
-        ('+', Some(Need::Admin), _) => {
+        ('+', Some(RequiredAccess::Admin), _) => {
             format!("{name} is for administrators: +@admin, or a role with --admin, makes one")
         }
-        ('-', _, Some(Need::Login)) if ["acl", "client", "config"].contains(&&*name) => format!(
-            "only administrators change anything by {name}, and every user may run the rest of it"
-        ),
-        ('-', _, Some(Need::Nothing | Need::Login)) => format!("every user may run {name}"),
+        ('-', _, Some(RequiredAccess::Login)) if ["acl", "client", "config"].contains(&&*name) => {
+            format!("only administrators change anything by {name}, and every user may run the rest of it")
+        }
+        ('-', _, Some(RequiredAccess::Nothing | RequiredAccess::Login)) => format!("every user may run {name}"),
         _ => return Ok(format!("{sign}{name}")),
     };
-    Err(EditError::Invalid(why))
+    Err(AclChangeError::Invalid(why))
 }
 
 /// Returns what a subcommand needs, if it is one that no rule can change.
-fn fixed_need(table: CommandTable, command: &str, subcommand: &str) -> Option<Need> {
-    let command = table.named(command.as_bytes())?;
+fn fixed_required_access(table: CommandTable, command: &str, subcommand: &str) -> Option<RequiredAccess> {
+    let command = table.find_by_name(command.as_bytes())?;
     command.subcommand_names().find(|it| it.eq_ignore_ascii_case(subcommand))?;
-    let need = command.permission(subcommand.as_bytes()).need;
-    matches!(need, Need::Login | Need::Admin).then_some(need)
+    let need = command.permission(subcommand.as_bytes()).access;
+    matches!(need, RequiredAccess::Login | RequiredAccess::Admin).then_some(need)
 }
 
 /// Returns the keys, channels and commands of a grant, as rules.
-fn rules(grant: &Grant) -> [String; 3] {
+fn format_rules(grant: &RoleGrant) -> [String; 3] {
     if grant.is_admin {
         return ["~*", "&*", "+@all +@admin"].map(str::to_owned);
     }
-    let marked =
-        |mark, list: &[String]| list.iter().map(|it| format!("{mark}{it}*")).collect::<Vec<_>>();
+    let marked = |mark, list: &[String]| list.iter().map(|it| format!("{mark}{it}*")).collect::<Vec<_>>();
     let keys = [marked("~", &grant.write), marked("%R~", &grant.read)].concat();
     let mut commands = grant.commands.clone();
     if !commands.first().is_some_and(|rule| rule.ends_with("@all")) {
@@ -310,48 +304,44 @@ fn rules(grant: &Grant) -> [String; 3] {
 }
 
 /// Describes a user as `ACL LIST` does, without secrets. Its roles show as selectors.
-fn describe(users: &Users, name: &str) -> String {
+fn format_acl_list_line(users: &UserDirectory, name: &str) -> String {
     let user = &users.users[name];
-    let joined = |grant: &Grant| {
-        rules(grant).into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join(" ")
-    };
-    let roles: String =
-        user.roles.iter().map(|role| format!(" ({})", joined(&users.roles[role]))).collect();
-    format!("user {name} {} {}{roles}", switch(user), joined(&user.own))
+    let joined =
+        |grant: &RoleGrant| format_rules(grant).into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join(" ");
+    let roles: String = user.roles.iter().map(|role| format!(" ({})", joined(&users.roles[role]))).collect();
+    format!("user {name} {} {}{roles}", on_or_off(user), joined(&user.direct_grant))
 }
 
-fn switch(user: &User) -> &'static str {
+fn on_or_off(user: &UserRecord) -> &'static str {
     if user.is_enabled { "on" } else { "off" }
 }
 
-/// Describes a user as `ACL GETUSER` does.
-fn shown(users: &Users, user: &User) -> Output {
+fn getuser_reply(users: &UserDirectory, user: &UserRecord) -> CallReply {
     let selectors = user.roles.iter().map(|role| {
-        let [keys, channels, commands] = rules(&users.roles[role]).map(|it| text(&it));
-        map([("commands", commands), ("keys", keys), ("channels", channels)])
+        let [keys, channels, commands] = format_rules(&users.roles[role]).map(|it| text_reply(&it));
+        map_reply([("commands", commands), ("keys", keys), ("channels", channels)])
     });
-    let [keys, channels, commands] = rules(&user.own).map(|it| text(&it));
-    map([
-        ("flags", Output::List(vec![text(switch(user))])),
-        ("passwords", Output::List(vec![text("argon2id"); user.passwords.len()])),
+    let [keys, channels, commands] = format_rules(&user.direct_grant).map(|it| text_reply(&it));
+    map_reply([
+        ("flags", CallReply::List(vec![text_reply(on_or_off(user))])),
+        ("passwords", CallReply::List(vec![text_reply("argon2id"); user.passwords.len()])),
         ("commands", commands),
         ("keys", keys),
         ("channels", channels),
-        ("selectors", Output::List(selectors.collect())),
+        ("selectors", CallReply::List(selectors.collect())),
     ])
 }
 
-/// Describes a refusal as `ACL LOG` does.
-fn logged(refused: &Refused, now_ms: u64) -> Output {
+fn acl_log_entry(refused: &DenialRecord, now_ms: u64) -> CallReply {
     let age_ms = now_ms.saturating_sub(refused.time_ms);
-    map([
-        ("count", count(1)),
-        ("reason", text(refused.reason)),
-        ("context", text("toplevel")),
-        ("object", text(refused.action)),
-        ("username", text(refused.actor.user.as_deref().unwrap_or_default())),
-        ("age-seconds", Output::Number(format!("{}.{:03}", age_ms / 1_000, age_ms % 1_000))),
-        ("client-info", text(&format!("addr={}", refused.actor.source))),
+    map_reply([
+        ("count", count_reply(1)),
+        ("reason", text_reply(refused.reason)),
+        ("context", text_reply("toplevel")),
+        ("object", text_reply(refused.action)),
+        ("username", text_reply(refused.actor.user.as_deref().unwrap_or_default())),
+        ("age-seconds", CallReply::Number(format!("{}.{:03}", age_ms / 1_000, age_ms % 1_000))),
+        ("client-info", text_reply(&format!("addr={}", refused.actor.source))),
     ])
 }
 
@@ -363,10 +353,10 @@ mod tests {
     use super::*;
     use crate::resp::commands::COMMANDS;
 
-    fn grant_of<'a>(rules: impl Iterator<Item = &'a str>) -> Grant {
-        let mut grant = Grant::default();
+    fn grant_from_rules<'a>(rules: impl Iterator<Item = &'a str>) -> RoleGrant {
+        let mut grant = RoleGrant::default();
         for rule in rules {
-            if let Ok(UserEdit::Own(change)) = parse(COMMANDS, &Bytes::from(rule.to_owned())) {
+            if let Ok(UserChange::EditGrant(change)) = parse(COMMANDS, &Bytes::from(rule.to_owned())) {
                 change(&mut grant);
             }
         }
@@ -375,30 +365,19 @@ mod tests {
 
     #[test]
     fn rules_that_would_grant_more_than_they_say_are_refused() {
-        for rule in [
-            "~app",
-            "~a*b*",
-            "~a?*",
-            "%W~a*",
-            "&news",
-            "nopass",
-            "-info",
-            "-@slow",
-            "-config|get",
-            "(~a*)",
-            "~",
-            "",
-        ] {
+        for rule in
+            ["~app", "~a*b*", "~a?*", "%W~a*", "&news", "nopass", "-info", "-@slow", "-config|get", "(~a*)", "~", ""]
+        {
             assert!(parse(COMMANDS, &Bytes::from(rule)).is_err(), "{rule}");
         }
         for less in ["-flushall", "resetkeys", "resetchannels"] {
-            assert!(!grant_of(["+@admin", less].into_iter()).is_admin, "{less}");
+            assert!(!grant_from_rules(["+@admin", less].into_iter()).is_admin, "{less}");
         }
-        assert!(!grant_of("~* &* +@all".split(' ')).is_admin);
+        assert!(!grant_from_rules("~* &* +@all".split(' ')).is_admin);
     }
 
     #[test]
-    fn random_rules_are_listed_as_rules_that_mean_the_same() {
+    fn random_rules_round_trip_through_acl_list() {
         const PARTS: [&str; 16] = [
             "+",
             "-",
@@ -420,11 +399,10 @@ mod tests {
         let mut random = StdRng::seed_from_u64(1);
         for _ in 0..500 {
             let mut part = |among| PARTS[random.random_range(0..among)];
-            let typed: Vec<_> = (0..12)
-                .map(|n| [part(6), part(16), if n < 4 { part(16) } else { "" }].concat())
-                .collect();
-            let listed = rules(&grant_of(typed.iter().map(String::as_str)));
-            assert_eq!(rules(&grant_of(listed.join(" ").split(' '))), listed, "{typed:?}");
+            let typed: Vec<_> =
+                (0..12).map(|n| [part(6), part(16), if n < 4 { part(16) } else { "" }].concat()).collect();
+            let listed = format_rules(&grant_from_rules(typed.iter().map(String::as_str)));
+            assert_eq!(format_rules(&grant_from_rules(listed.join(" ").split(' '))), listed, "{typed:?}");
         }
     }
 }

@@ -3,55 +3,55 @@
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_raft::service::pubsub::notifications::NotifyFlags;
-use steadfast_state::commands::args::{SYNTAX_ERROR, echoed, integer};
-use steadfast_state::commands::pattern::matches;
-use steadfast_state::entry::call::Output;
-use steadfast_state::entry::eviction::Policy;
+use steadfast_state::commands::args::{SYNTAX_ERROR, parse_integer, truncate_for_error};
+use steadfast_state::commands::glob::glob_matches;
+use steadfast_state::entry::call::CallReply;
+use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::failure::Failure;
 use tokio::time::Instant;
 
 use crate::resp::command::CommandFlag::{Admin, Audit};
-use crate::resp::command::CommandHandler::{Async, Now};
-use crate::resp::command::{HandlerResult, Invocation, MANY, Subcommand};
-use crate::resp::port::Port;
-use crate::resp::reply::text;
+use crate::resp::command::ConnectionCommandHandler::{Async, Immediate};
+use crate::resp::command::{CommandInvocation, HandlerResult, Subcommand, UNLIMITED_ARGS};
+use crate::resp::port::RedisPortState;
+use crate::resp::reply::text_reply;
 
 pub(super) const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand("GET", 1..=MANY, &[], Now(|it| Ok(settings(&it.session.port, it.args)))),
-    Subcommand("RESETSTAT", 0..=0, &[Admin], Now(reset_stats)),
-    Subcommand("SET", 2..=MANY, &[Admin, Audit("CONFIG SET")], Async(|it| Box::pin(set(it)))),
+    Subcommand("GET", 1..=UNLIMITED_ARGS, &[], Immediate(|it| Ok(config_get(&it.session.port, it.args)))),
+    Subcommand("RESETSTAT", 0..=0, &[Admin], Immediate(reset_stats)),
+    Subcommand("SET", 2..=UNLIMITED_ARGS, &[Admin, Audit("CONFIG SET")], Async(|it| Box::pin(config_set(it)))),
 ];
 
-fn reset_stats(it: Invocation<'_>) -> HandlerResult {
+fn reset_stats(it: CommandInvocation<'_>) -> HandlerResult {
     it.session.port.stats().reset();
-    Ok(Output::Done)
+    Ok(CallReply::Done)
 }
 
 /// Changes all of these settings, or none.
-async fn set(it: Invocation<'_>) -> HandlerResult {
+async fn config_set(it: CommandInvocation<'_>) -> HandlerResult {
     let port = &it.session.port;
     let (pairs, []) = it.args.as_chunks() else { return Err(SYNTAX_ERROR) };
     let (mut policy, mut notify, mut own) = (None, None, Vec::new());
-    let mut tried = *port.stats().settings();
+    let mut tried = *port.stats().settings_mut();
     for [name, value] in pairs {
         if name.eq_ignore_ascii_case(b"maxmemory-policy") {
-            let parsed = String::from_utf8_lossy(value).parse::<Policy>();
-            policy = Some(parsed.map_err(|error| refused(name, &error.to_string()))?);
+            let parsed = String::from_utf8_lossy(value).parse::<EvictionPolicy>();
+            policy = Some(parsed.map_err(|error| config_set_error(name, &error.to_string()))?);
             continue;
         }
         if name.eq_ignore_ascii_case(b"notify-keyspace-events") {
             let parsed = NotifyFlags::parse(value);
-            notify = Some(parsed.map_err(|error| refused(name, &error.to_string()))?);
+            notify = Some(parsed.map_err(|error| config_set_error(name, &error.to_string()))?);
             continue;
         }
-        let set = integer(value).and_then(|_| tried.set(name, value));
-        set.ok_or_else(|| not_set(port, name, value))?;
+        let set = parse_integer(value).and_then(|_| tried.set(name, value));
+        set.ok_or_else(|| unsettable_config_error(port, name, value))?;
         own.push((name, value));
     }
     if let Some(policy) = policy {
         let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
-        if let Err(error) = port.node.set_eviction(policy, deadline).await {
-            return Err(port.failure(&error, None, true));
+        if let Err(error) = port.node.set_eviction_policy(policy, deadline).await {
+            return Err(port.error_reply(&error, None, true));
         }
     }
     if let Some(flags) = notify {
@@ -59,65 +59,62 @@ async fn set(it: Invocation<'_>) -> HandlerResult {
     }
     let mut stats = port.stats();
     for (name, value) in own {
-        stats.settings().set(name, value).expect("it has just fitted");
+        stats.settings_mut().set(name, value).expect("it has just fitted");
     }
-    Ok(Output::Done)
+    Ok(CallReply::Done)
 }
 
-fn refused(name: &[u8], why: &str) -> Failure {
-    let name = echoed(name);
+fn config_set_error(name: &[u8], why: &str) -> Failure {
+    let name = truncate_for_error(name);
     Failure::from(format!("CONFIG SET failed (possibly related to argument '{name}') - {why}"))
 }
 
 /// Says why a setting of the node cannot take this value.
-fn not_set(port: &Port, name: &Bytes, value: &[u8]) -> Failure {
+fn unsettable_config_error(port: &RedisPortState, name: &Bytes, value: &[u8]) -> Failure {
     let least = match name.to_ascii_lowercase().as_slice() {
         b"slowlog-log-slower-than" => -1,
         b"slowlog-max-len" | b"latency-monitor-threshold" => 0,
-        _ if settings(port, std::slice::from_ref(name)) != Output::Map(Vec::new()) => {
-            return refused(name, "can't set immutable config");
+        _ if config_get(port, std::slice::from_ref(name)) != CallReply::Map(Vec::new()) => {
+            return config_set_error(name, "can't set immutable config");
         }
         _ => {
-            let why = format!(
-                "Unknown option or number of arguments for CONFIG SET - '{}'",
-                echoed(name)
-            );
+            let why = format!("Unknown option or number of arguments for CONFIG SET - '{}'", truncate_for_error(name));
             return Failure::from(why);
         }
     };
-    match integer(value) {
-        None => refused(name, "argument couldn't be parsed into an integer"),
+    match parse_integer(value) {
+        None => config_set_error(name, "argument couldn't be parsed into an integer"),
         Some(value) if value < least => {
-            refused(name, &format!("argument must be between {least} and {} inclusive", i64::MAX))
+            config_set_error(name, &format!("argument must be between {least} and {} inclusive", i64::MAX))
         }
-        Some(_) => refused(name, "argument is too large"),
+        Some(_) => config_set_error(name, "argument is too large"),
     }
 }
 
 /// Returns the settings that clients rely on.
-fn settings(port: &Port, patterns: &[Bytes]) -> Output {
-    let set = *port.stats().settings();
+fn config_get(port: &RedisPortState, patterns: &[Bytes]) -> CallReply {
+    let set = *port.stats().settings_mut();
     let settings = [
         ("appendfsync", "always".to_owned()),
         ("appendonly", "yes".to_owned()),
         ("bind", String::new()),
         ("cluster-enabled", if port.cluster.is_some() { "yes" } else { "no" }.to_owned()),
         ("databases", "1".to_owned()),
-        ("latency-monitor-threshold", set.late_ms.to_string()),
+        ("latency-monitor-threshold", set.latency_threshold_ms.to_string()),
         ("maxclients", port.connections.connections_max.to_string()),
         ("maxmemory", port.node.memory_bytes_max().unwrap_or(0).to_string()),
-        ("maxmemory-policy", port.node.eviction().to_string()),
+        ("maxmemory-policy", port.node.eviction_policy().to_string()),
         ("notify-keyspace-events", port.node.notify_flags().to_string()),
         ("port", port.number.to_string()),
         ("save", String::new()),
-        ("slowlog-log-slower-than", set.slow_us.to_string()),
-        ("slowlog-max-len", set.slow_max.to_string()),
+        ("slowlog-log-slower-than", set.slowlog_threshold_us.to_string()),
+        ("slowlog-max-len", set.slowlog_len_max.to_string()),
         ("timeout", "0".to_owned()),
     ];
     let asked = |name: &str| {
-        let matches = |pattern: &Bytes| matches(&pattern.to_ascii_lowercase(), name.as_bytes());
+        let matches = |pattern: &Bytes| glob_matches(&pattern.to_ascii_lowercase(), name.as_bytes());
         patterns.iter().any(matches)
     };
     let found = settings.into_iter().filter(|(name, _)| asked(name));
-    Output::Map(found.map(|(name, value)| (text(name), text(&value))).collect())
+    CallReply::Map(found.map(|(name, value)| (text_reply(name), text_reply(&value))).collect())
 }

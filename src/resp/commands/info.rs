@@ -5,34 +5,34 @@ use std::fmt::Write;
 use bytes::Bytes;
 use procfs::process::Process;
 use procfs::{Current, Meminfo, ProcResult, WithCurrentSystemInfo, ticks_per_second};
-use steadfast_codec::types::Epoch;
-use steadfast_raft::service::pubsub::Interest;
-use steadfast_state::entry::call::Output;
+use steadfast_codec::types::MapEpoch;
+use steadfast_raft::service::pubsub::SubscriptionKind;
+use steadfast_state::entry::call::CallReply;
 
-use crate::resp::port::Port;
-use crate::resp::reply::text;
+use crate::resp::port::RedisPortState;
+use crate::resp::reply::text_reply;
 
 /// The Redis version that we report: clients use it to choose their commands.
 pub(super) const REDIS_VERSION: &str = "7.0.15";
 
 /// Writes a section: lines of names and values.
-type Section = fn(&Port, &mut Lines);
+type InfoSectionFn = fn(&RedisPortState, &mut Lines);
 
 /// All sections, and whether each is shown by default.
-const SECTIONS: &[(&str, bool, Section)] = &[
-    ("Server", true, server),
-    ("Clients", true, clients),
-    ("Memory", true, memory),
-    ("Persistence", true, persistence),
-    ("Stats", true, stats),
-    ("Replication", true, replication),
-    ("CPU", true, cpu),
-    ("Commandstats", false, |port, lines| port.stats().write_commands(&mut lines.0)),
-    ("Latencystats", false, |port, lines| port.stats().write_latencies(&mut lines.0)),
+const SECTIONS: &[(&str, bool, InfoSectionFn)] = &[
+    ("Server", true, write_server_section),
+    ("Clients", true, write_clients_section),
+    ("Memory", true, write_memory_section),
+    ("Persistence", true, write_persistence_section),
+    ("Stats", true, write_stats_section),
+    ("Replication", true, write_replication_section),
+    ("CPU", true, write_cpu_section),
+    ("Commandstats", false, |port, lines| port.stats().write_commandstats(&mut lines.0)),
+    ("Latencystats", false, |port, lines| port.stats().write_latencystats(&mut lines.0)),
     ("Cluster", true, |port, lines| {
         lines.add("cluster_enabled", u8::from(port.cluster.is_some()));
     }),
-    ("Keyspace", true, keyspace),
+    ("Keyspace", true, write_keyspace_section),
 ];
 
 #[derive(Debug, Default)]
@@ -59,13 +59,11 @@ impl Lines {
     }
 }
 
-pub(super) fn answer(port: &Port, asked: &[Bytes]) -> Output {
+pub(super) fn handle_info(port: &RedisPortState, asked: &[Bytes]) -> CallReply {
     let is_asked = |name: &str, by_default: bool| {
-        let names = |names: &[&str]| {
-            asked.iter().any(|word| names.iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes())))
-        };
-        names(&[name, "all", "everything"])
-            || by_default && (asked.is_empty() || names(&["default"]))
+        let names =
+            |names: &[&str]| asked.iter().any(|arg| names.iter().any(|it| arg.eq_ignore_ascii_case(it.as_bytes())));
+        names(&[name, "all", "everything"]) || by_default && (asked.is_empty() || names(&["default"]))
     };
     let mut lines = Lines::default();
     for (name, by_default, write) in SECTIONS {
@@ -75,10 +73,10 @@ pub(super) fn answer(port: &Port, asked: &[Bytes]) -> Output {
             write(port, &mut lines);
         }
     }
-    text(&lines.0)
+    text_reply(&lines.0)
 }
 
-fn server(port: &Port, lines: &mut Lines) {
+fn write_server_section(port: &RedisPortState, lines: &mut Lines) {
     let uptime = port.began.elapsed().as_secs();
     lines.add("redis_version", REDIS_VERSION);
     lines.add("redis_mode", if port.cluster.is_some() { "cluster" } else { "standalone" });
@@ -92,25 +90,25 @@ fn server(port: &Port, lines: &mut Lines) {
     lines.add("uptime_in_days", uptime / (24 * 3600));
 }
 
-fn clients(port: &Port, lines: &mut Lines) {
-    lines.add("connected_clients", port.clients.count());
+fn write_clients_section(port: &RedisPortState, lines: &mut Lines) {
+    lines.add("connected_clients", port.clients.connected_count());
     lines.add("maxclients", port.connections.connections_max);
-    lines.add("blocked_clients", port.wait_queues.clients());
+    lines.add("blocked_clients", port.wait_queues.blocked_count());
 }
 
-fn memory(port: &Port, lines: &mut Lines) {
+fn write_memory_section(port: &RedisPortState, lines: &mut Lines) {
     let bytes = port.node.status().shards.iter().map(|shard| shard.bytes).sum();
     lines.add_bytes("used_memory", bytes);
     lines.add_bytes("used_memory_dataset", bytes);
-    if let Err(error) = of_process(lines) {
+    if let Err(error) = write_process_memory(lines) {
         tracing::debug!(%error, "the system says nothing of this process's memory");
     }
     lines.add_bytes("maxmemory", port.node.memory_bytes_max().unwrap_or(0));
-    lines.add("maxmemory_policy", port.node.eviction());
+    lines.add("maxmemory_policy", port.node.eviction_policy());
     lines.add("mem_allocator", "mimalloc");
 }
 
-fn of_process(lines: &mut Lines) -> ProcResult<()> {
+fn write_process_memory(lines: &mut Lines) -> ProcResult<()> {
     let process = Process::myself()?;
     lines.add_bytes("used_memory_rss", process.stat()?.rss_bytes().get());
     if let Some(peak_kib) = process.status()?.vmhwm {
@@ -120,30 +118,30 @@ fn of_process(lines: &mut Lines) -> ProcResult<()> {
     Ok(())
 }
 
-fn persistence(port: &Port, lines: &mut Lines) {
+fn write_persistence_section(port: &RedisPortState, lines: &mut Lines) {
     // Clients that see it wait and ask again.
-    lines.add("loading", u8::from(port.node.status().map == Epoch(0)));
+    lines.add("loading", u8::from(port.node.status().map_version == MapEpoch(0)));
     // Each acknowledged write is on disk, as with appendfsync always.
     lines.add("rdb_changes_since_last_save", 0);
     lines.add("aof_enabled", 1);
 }
 
-fn stats(port: &Port, lines: &mut Lines) {
-    lines.add("total_connections_received", port.clients.total());
-    lines.add("rejected_connections", port.connections.rejected());
-    let removed = port.node.removed();
+fn write_stats_section(port: &RedisPortState, lines: &mut Lines) {
+    lines.add("total_connections_received", port.clients.total_connections());
+    lines.add("rejected_connections", port.connections.rejected_count());
+    let removed = port.node.removed_key_counts();
     lines.add("expired_keys", removed.expired);
     lines.add("evicted_keys", removed.evicted);
-    let counts = port.node.cache_counts();
+    let counts = port.node.cache_stats();
     lines.add("keyspace_hits", counts.hits);
     lines.add("keyspace_misses", counts.misses);
-    lines.add("pubsub_channels", port.node.listened_here(Interest::Channel));
-    lines.add("pubsub_patterns", port.node.listened_here(Interest::Pattern));
-    lines.add("pubsubshard_channels", port.node.listened_here(Interest::ShardChannel));
+    lines.add("pubsub_channels", port.node.local_subscription_count(SubscriptionKind::Channel));
+    lines.add("pubsub_patterns", port.node.local_subscription_count(SubscriptionKind::Pattern));
+    lines.add("pubsubshard_channels", port.node.local_subscription_count(SubscriptionKind::ShardChannel));
     port.stats().write_stats(&mut lines.0);
 }
 
-fn replication(port: &Port, lines: &mut Lines) {
+fn write_replication_section(port: &RedisPortState, lines: &mut Lines) {
     let status = port.node.status();
     let me = status.member.map(|it| it.1);
     let led = status.shards.iter().filter(|shard| me.is_some() && shard.leader == me).count();
@@ -153,7 +151,7 @@ fn replication(port: &Port, lines: &mut Lines) {
     lines.add("shards_led", led);
 }
 
-fn cpu(_port: &Port, lines: &mut Lines) {
+fn write_cpu_section(_port: &RedisPortState, lines: &mut Lines) {
     let times = Process::myself().and_then(|process| process.stat());
     let Ok(stat) = times else { return };
     for (name, ticks) in [("used_cpu_sys", stat.stime), ("used_cpu_user", stat.utime)] {
@@ -162,10 +160,10 @@ fn cpu(_port: &Port, lines: &mut Lines) {
     }
 }
 
-fn keyspace(port: &Port, lines: &mut Lines) {
+fn write_keyspace_section(port: &RedisPortState, lines: &mut Lines) {
     let keys: u64 = port.node.status().shards.iter().map(|shard| shard.keys).sum();
     if 0 < keys {
-        let expires = port.node.expiring_keys();
+        let expires = port.node.keys_with_ttl_count();
         lines.add("db0", format_args!("keys={keys},expires={expires},avg_ttl=0"));
     }
 }
@@ -175,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_shown_for_people_too() {
+    fn byte_counts_also_have_a_human_readable_form() {
         let mut lines = Lines::default();
         [7, 1_536, 1 << 20, 5 << 29].into_iter().for_each(|bytes| lines.add_bytes("b", bytes));
         let shown: Vec<_> = lines.0.split("\r\n").skip(1).step_by(2).collect();

@@ -1,133 +1,134 @@
 //! `COMMAND`, from which clients learn where keys are, and the `HELP` of commands with subcommands.
 
 use bytes::Bytes;
-use steadfast_state::commands::args::{Arity, SYNTAX_ERROR, unknown_subcommand};
-use steadfast_state::commands::{Keys, OPERATIONS, Operation};
-use steadfast_state::entry::call::Output;
-use steadfast_state::permissions::Category;
+use steadfast_state::commands::args::{CommandArity, SYNTAX_ERROR, unknown_subcommand};
+use steadfast_state::commands::{CommandSpec, KeySpec, OPERATIONS};
+use steadfast_state::entry::call::CallReply;
+use steadfast_state::permissions::AclCategory;
 
-use crate::resp::command::CommandHandler::{Now, Subscription};
+use crate::resp::command::ConnectionCommandHandler::{Immediate, Subscription};
 use crate::resp::command::{
-    CommandTable, ConnectionCommand, HandlerResult, Invocation, MANY, Subcommand, is_word,
+    CommandInvocation, CommandTable, ConnectionCommand, HandlerResult, Subcommand, UNLIMITED_ARGS, is_keyword,
 };
-use crate::resp::reply::{count, map, text};
+use crate::resp::reply::{count_reply, map_reply, text_reply};
 
 pub(super) const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand("COUNT", 0..=0, &[], Now(|it| Ok(count(AnyCommand::all(it.table).count())))),
-    Subcommand("DOCS", 0..=MANY, &[], Now(docs)),
-    Subcommand("GETKEYS", 1..=MANY, &[], Now(get_keys)),
-    Subcommand("INFO", 0..=MANY, &[], Now(info)),
-    Subcommand("LIST", 0..=MANY, &[], Now(list)),
+    Subcommand("COUNT", 0..=0, &[], Immediate(|it| Ok(count_reply(AnyCommand::all(it.table).count())))),
+    Subcommand("DOCS", 0..=UNLIMITED_ARGS, &[], Immediate(command_docs)),
+    Subcommand("GETKEYS", 1..=UNLIMITED_ARGS, &[], Immediate(command_getkeys)),
+    Subcommand("INFO", 0..=UNLIMITED_ARGS, &[], Immediate(command_info)),
+    Subcommand("LIST", 0..=UNLIMITED_ARGS, &[], Immediate(command_list)),
 ];
 
 #[derive(Clone, Copy, Debug)]
 enum AnyCommand {
-    Operation(&'static Operation),
-    Own(&'static ConnectionCommand),
+    Operation(&'static CommandSpec),
+    Connection(&'static ConnectionCommand),
 }
 
 impl AnyCommand {
     fn all(table: CommandTable) -> impl Iterator<Item = Self> {
         // Keyless operations are internal parts of connection commands.
-        let operations = OPERATIONS.iter().filter(|it| it.keys != Keys::NONE);
-        operations.map(|it| Self::Operation(it)).chain(table.0.iter().map(Self::Own))
+        let operations = OPERATIONS.iter().filter(|it| it.keys != KeySpec::NONE);
+        operations.map(|it| Self::Operation(it)).chain(table.0.iter().map(Self::Connection))
     }
 
     /// Finds the commands with these names; all, if there are none.
-    fn named(table: CommandTable, names: &[Bytes]) -> Vec<Option<Self>> {
+    fn find_by_names(table: CommandTable, names: &[Bytes]) -> Vec<Option<Self>> {
         if names.is_empty() {
             return Self::all(table).map(Some).collect();
         }
-        names.iter().map(|name| Self::all(table).find(|it| is_word(name, it.name()))).collect()
+        names.iter().map(|name| Self::all(table).find(|it| is_keyword(name, it.name()))).collect()
     }
 
     fn name(self) -> &'static str {
         match self {
             Self::Operation(operation) => operation.name,
-            Self::Own(own) => own.name,
+            Self::Connection(own) => own.name,
         }
     }
 
-    fn lower(self) -> Output {
-        text(&self.name().to_ascii_lowercase())
+    fn lowercase_name(self) -> CallReply {
+        text_reply(&self.name().to_ascii_lowercase())
     }
 
     /// Returns its `COMMAND` entry: name, arity, flags and key positions.
-    fn described(self) -> Output {
-        let (words, keys, flag) = match self {
-            Self::Operation(it) if it.writes() => (it.words, it.keys, Some("write")),
-            Self::Operation(it) => (it.words, it.keys, Some("readonly")),
-            Self::Own(own) => {
-                let is_pubsub =
-                    own.access.0 == Category::PubSub || matches!(own.handler, Subscription(_));
+    fn info_reply(self) -> CallReply {
+        let (args, keys, flag) = match self {
+            Self::Operation(it) if it.is_write() => (it.synopsis, it.keys, Some("write")),
+            Self::Operation(it) => (it.synopsis, it.keys, Some("readonly")),
+            Self::Connection(own) => {
+                let is_pubsub = own.access.0 == AclCategory::PubSub || matches!(own.handler, Subscription(_));
                 (own.synopsis, own.keys, is_pubsub.then_some("pubsub"))
             }
         };
-        let Keys { first, last, step, counted, sorts, after_streams } = keys;
+        let KeySpec { first, last, step, numkeys_at, has_sort_options, after_streams } = keys;
         // If an argument gives the key count, clients use COMMAND GETKEYS.
-        let waits = words.contains("timeout") && keys != Keys::NONE;
+        let waits = args.contains("timeout") && keys != KeySpec::NONE;
         let flags = flag.into_iter().chain(waits.then_some("blocking"));
-        let is_open_ended = 0 < counted || sorts || after_streams;
+        let is_open_ended = 0 < numkeys_at || has_sort_options || after_streams;
         let flags = flags.chain(is_open_ended.then_some("movablekeys"));
-        let Arity { required, is_open } = Arity::of(words);
+        let CommandArity { required, is_variadic } = CommandArity::from_synopsis(args);
         let arity = i64::try_from(required + 1).expect("a few words");
-        Output::List(vec![
-            self.lower(),
-            Output::Integer(if is_open { -arity } else { arity }),
-            Output::List(flags.map(|flag| Output::Status(flag.into())).collect()),
-            Output::Integer(first.into()),
-            Output::Integer(last.into()),
-            Output::Integer(step.into()),
+        CallReply::List(vec![
+            self.lowercase_name(),
+            CallReply::Integer(if is_variadic { -arity } else { arity }),
+            CallReply::List(flags.map(|flag| CallReply::Status(flag.into())).collect()),
+            CallReply::Integer(first.into()),
+            CallReply::Integer(last.into()),
+            CallReply::Integer(step.into()),
         ])
     }
 
-    fn documented(self) -> (Output, Output) {
+    fn docs_entry(self) -> (CallReply, CallReply) {
         let (summary, group) = match self {
-            Self::Operation(it) => (it.summary, if it.writes() { "write" } else { "read" }),
-            Self::Own(own) => (own.summary, "connection"),
+            Self::Operation(it) => (it.summary, if it.is_write() { "write" } else { "read" }),
+            Self::Connection(own) => (own.summary, "connection"),
         };
-        (self.lower(), map([("summary", text(summary)), ("group", text(group))]))
+        (self.lowercase_name(), map_reply([("summary", text_reply(summary)), ("group", text_reply(group))]))
     }
 }
 
-/// Answers `HELP` of a command with subcommands, and refuses a subcommand that it lacks.
-pub(super) fn help(Invocation { command, args, .. }: Invocation<'_>) -> HandlerResult {
-    if !is_word(&args[0], "HELP") {
+/// Handles a command's `HELP` subcommand, and rejects unknown subcommands.
+pub(super) fn help_or_unknown_subcommand(
+    CommandInvocation { command, args, .. }: CommandInvocation<'_>,
+) -> HandlerResult {
+    if !is_keyword(&args[0], "HELP") {
         return Err(unknown_subcommand(command.name, &args[0]));
     }
     let first = format!("{} <subcommand> [<arg> ...]. Subcommands are:", command.name);
     let lines = [first.into()].into_iter().chain(command.subcommand_names().map(Into::into));
-    Ok(Output::List(lines.map(Output::Status).collect()))
+    Ok(CallReply::List(lines.map(CallReply::Status).collect()))
 }
 
-pub(super) fn command(it: Invocation<'_>) -> HandlerResult {
-    if it.args.is_empty() { info(it) } else { help(it) }
+pub(super) fn command_fallback(it: CommandInvocation<'_>) -> HandlerResult {
+    if it.args.is_empty() { command_info(it) } else { help_or_unknown_subcommand(it) }
 }
 
-fn info(it: Invocation<'_>) -> HandlerResult {
-    let commands = AnyCommand::named(it.table, it.args).into_iter();
-    Ok(Output::List(commands.map(|it| it.map_or(Output::Nil, AnyCommand::described)).collect()))
+fn command_info(it: CommandInvocation<'_>) -> HandlerResult {
+    let commands = AnyCommand::find_by_names(it.table, it.args).into_iter();
+    Ok(CallReply::List(commands.map(|it| it.map_or(CallReply::Nil, AnyCommand::info_reply)).collect()))
 }
 
-fn docs(it: Invocation<'_>) -> HandlerResult {
-    let commands = AnyCommand::named(it.table, it.args).into_iter();
-    Ok(Output::Map(commands.flatten().map(AnyCommand::documented).collect()))
+fn command_docs(it: CommandInvocation<'_>) -> HandlerResult {
+    let commands = AnyCommand::find_by_names(it.table, it.args).into_iter();
+    Ok(CallReply::Map(commands.flatten().map(AnyCommand::docs_entry).collect()))
 }
 
-fn list(it: Invocation<'_>) -> HandlerResult {
-    let names = AnyCommand::all(it.table).map(AnyCommand::lower);
-    if it.args.is_empty() { Ok(Output::List(names.collect())) } else { Err(SYNTAX_ERROR) }
+fn command_list(it: CommandInvocation<'_>) -> HandlerResult {
+    let names = AnyCommand::all(it.table).map(AnyCommand::lowercase_name);
+    if it.args.is_empty() { Ok(CallReply::List(names.collect())) } else { Err(SYNTAX_ERROR) }
 }
 
-fn get_keys(it: Invocation<'_>) -> HandlerResult {
-    let (_, operation) = Operation::named(&it.args[0]).ok_or("Invalid command specified")?;
+fn command_getkeys(it: CommandInvocation<'_>) -> HandlerResult {
+    let (_, operation) = CommandSpec::by_name(&it.args[0]).ok_or("Invalid command specified")?;
     let args = &it.args[1..];
-    if operation.keys != Keys::NONE && !Arity::of(operation.words).allows(args.len()) {
+    if operation.keys != KeySpec::NONE && !CommandArity::from_synopsis(operation.synopsis).accepts(args.len()) {
         return Err("Invalid number of arguments specified for command".into());
     }
-    let keys: Vec<_> = operation.keys(args).cloned().map(Output::Bytes).collect();
+    let keys: Vec<_> = operation.key_args(args).cloned().map(CallReply::Bytes).collect();
     if keys.is_empty() {
         return Err("The command has no key arguments".into());
     }
-    Ok(Output::List(keys))
+    Ok(CallReply::List(keys))
 }

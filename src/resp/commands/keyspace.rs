@@ -3,50 +3,50 @@
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::Slot;
-use steadfast_raft::node::api::Listed;
+use steadfast_raft::node::api::ListedKey;
 use steadfast_raft::service::Node;
-use steadfast_raft::service::cursors::ScanError;
-use steadfast_state::commands::args::{self, NOT_AN_INTEGER, SYNTAX_ERROR, integer};
-use steadfast_state::commands::pattern::{literal_prefix, matches};
-use steadfast_state::entry::call::Output;
+use steadfast_raft::service::cursors::ScanCursorError;
+use steadfast_state::commands::args::{self, NOT_AN_INTEGER, SYNTAX_ERROR, parse_integer};
+use steadfast_state::commands::glob::{glob_matches, literal_prefix};
+use steadfast_state::entry::call::CallReply;
 use steadfast_state::failure::{Failure, FailureKind};
 use tokio::time::Instant;
 
-use crate::resp::command::{HandlerResult, Invocation, is_word};
-use crate::resp::reply::{count, failure, text};
+use crate::resp::command::{CommandInvocation, HandlerResult, is_keyword};
+use crate::resp::reply::{count_reply, request_error_reply, text_reply};
 
 /// Keys that `KEYS` returns at most, and their bytes: it has to hold them all at once.
 const KEYS_MAX: usize = 100_000;
 const KEYS_BYTES_MAX: usize = 16 << 20;
 
-pub(super) async fn count_keys(it: Invocation<'_>) -> HandlerResult {
+pub(super) async fn count_keys(it: CommandInvocation<'_>) -> HandlerResult {
     let port = &it.session.port;
     let keys = port.node.count_keys(Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
-    keys.map(count).map_err(|error| port.failure(&error, None, false))
+    keys.map(count_reply).map_err(|error| port.error_reply(&error, None, false))
 }
 
-pub(super) async fn random_key(it: Invocation<'_>) -> HandlerResult {
+pub(super) async fn random_key(it: CommandInvocation<'_>) -> HandlerResult {
     let port = &it.session.port;
-    let key = port.node.any_key(Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
-    Ok(key.map_err(|error| port.failure(&error, None, false))?.map_or(Output::Nil, Output::Bytes))
+    let key = port.node.random_key(Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
+    Ok(key.map_err(|error| port.error_reply(&error, None, false))?.map_or(CallReply::Nil, CallReply::Bytes))
 }
 
-pub(super) async fn flush(it: Invocation<'_>) -> HandlerResult {
-    let is_mode = |arg: &Bytes| is_word(arg, "SYNC") || is_word(arg, "ASYNC");
+pub(super) async fn flush_all_keys(it: CommandInvocation<'_>) -> HandlerResult {
+    let is_mode = |arg: &Bytes| is_keyword(arg, "SYNC") || is_keyword(arg, "ASYNC");
     if 1 < it.args.len() || !it.args.iter().all(is_mode) {
         return Err(SYNTAX_ERROR);
     }
     let deadline = Instant::now() + limits::TIMEOUT_MAX;
     // After any error, some keys may already be deleted.
     let why = match it.session.port.node.delete_prefix(&Bytes::new(), deadline).await {
-        Ok(done) if done.complete => return Ok(Output::Done),
+        Ok(done) if done.complete => return Ok(CallReply::Done),
         Ok(done) => format!("{} keys are deleted, and more are left", done.deleted),
         Err(error) => error.to_string(),
     };
     Err(Failure::new(FailureKind::OutcomeUnknown, why + "; the same command deletes the rest"))
 }
 
-pub(super) async fn scan(it: Invocation<'_>) -> HandlerResult {
+pub(super) async fn scan(it: CommandInvocation<'_>) -> HandlerResult {
     let (node, cursor, options) = (&it.session.login.node, &it.args[0], &it.args[1..]);
     let (mut pattern, mut count, mut kind) = (&b"*"[..], 10, None);
     let (options, rest) = options.as_chunks();
@@ -54,7 +54,7 @@ pub(super) async fn scan(it: Invocation<'_>) -> HandlerResult {
         match option.to_ascii_uppercase().as_slice() {
             b"MATCH" => pattern = value,
             b"COUNT" => {
-                let number = usize::try_from(integer(value).ok_or(NOT_AN_INTEGER)?);
+                let number = usize::try_from(parse_integer(value).ok_or(NOT_AN_INTEGER)?);
                 count = number.ok().filter(|count| 0 < *count).ok_or(SYNTAX_ERROR)?;
             }
             b"TYPE" => kind = Some(value),
@@ -65,64 +65,58 @@ pub(super) async fn scan(it: Invocation<'_>) -> HandlerResult {
         return Err(SYNTAX_ERROR);
     }
     // The pattern's literal prefix bounds the search.
-    let (keys, next) = match node.scan(args::cursor(cursor)?, literal_prefix(pattern), count).await
-    {
+    let (keys, next) = match node.scan(args::parse_cursor(cursor)?, literal_prefix(pattern), count).await {
         Ok(page) => page,
-        Err(ScanError::Unread(error)) => return Err(failure(&error)),
-        Err(error @ ScanError::BadCursor) => {
+        Err(ScanCursorError::ReadFailed(error)) => return Err(request_error_reply(&error)),
+        Err(error @ ScanCursorError::BadCursor) => {
             return Err(format!("invalid cursor: {error}; begin with 0").into());
         }
     };
-    let is_wanted = |it: &Listed| {
-        kind.is_none_or(|kind| kind.eq_ignore_ascii_case(it.kind.name().as_bytes()))
-            && matches(pattern, &it.key)
+    let is_wanted = |it: &ListedKey| {
+        kind.is_none_or(|kind| kind.eq_ignore_ascii_case(it.kind.name().as_bytes())) && glob_matches(pattern, &it.key)
     };
-    let keys = keys.into_iter().filter(is_wanted).map(|listed| Output::Bytes(listed.key));
-    Ok(Output::List(vec![text(&next.to_string()), Output::List(keys.collect())]))
+    let keys = keys.into_iter().filter(is_wanted).map(|listed| CallReply::Bytes(listed.key));
+    Ok(CallReply::List(vec![text_reply(&next.to_string()), CallReply::List(keys.collect())]))
 }
 
-pub(super) async fn keys(it: Invocation<'_>) -> HandlerResult {
+pub(super) async fn list_matching_keys(it: CommandInvocation<'_>) -> HandlerResult {
     let (node, pattern) = (&it.session.login.node, &it.args[0]);
     let (mut keys, mut bytes) = (Vec::new(), 0);
-    let walked = visit(node, literal_prefix(pattern), |key| {
-        if matches(pattern, key) {
+    let walked = for_each_key(node, literal_prefix(pattern), |key| {
+        if glob_matches(pattern, key) {
             bytes += key.len();
             keys.push(Bytes::copy_from_slice(key));
         }
         keys.len() <= KEYS_MAX && bytes <= KEYS_BYTES_MAX
     });
-    if walked.await? { Ok(sorted(keys)) } else { Err("too many keys match; use SCAN".into()) }
+    if walked.await? { Ok(sorted_keys_reply(keys)) } else { Err("too many keys match; use SCAN".into()) }
 }
 
 pub(super) async fn count_in_slot(node: &Node, slot: Slot) -> HandlerResult {
     let mut found = 0_u64;
-    let walked = visit(node, b"", |key| {
-        found += u64::from(Slot::of_bytes(key) == slot);
+    let walked = for_each_key(node, b"", |key| {
+        found += u64::from(Slot::for_key_bytes(key) == slot);
         true
     });
-    walked.await.map(|_| count(found))
+    walked.await.map(|_| count_reply(found))
 }
 
 pub(super) async fn keys_in_slot(node: &Node, slot: Slot, keys_max: usize) -> HandlerResult {
     let mut keys = Vec::new();
-    let walked = visit(node, b"", |key| {
-        if keys.len() < keys_max && Slot::of_bytes(key) == slot {
+    let walked = for_each_key(node, b"", |key| {
+        if keys.len() < keys_max && Slot::for_key_bytes(key) == slot {
             keys.push(Bytes::copy_from_slice(key));
         }
         keys.len() < keys_max
     });
-    walked.await.map(|_| sorted(keys))
+    walked.await.map(|_| sorted_keys_reply(keys))
 }
 
 /// Calls `see` with each key that has `prefix`, while it returns true. Returns whether it saw all.
-async fn visit(
-    node: &Node,
-    prefix: &[u8],
-    mut see: impl FnMut(&[u8]) -> bool,
-) -> Result<bool, Failure> {
-    let mut walk = node.walk(prefix).await.map_err(|error| failure(&error))?;
+async fn for_each_key(node: &Node, prefix: &[u8], mut see: impl FnMut(&[u8]) -> bool) -> Result<bool, Failure> {
+    let mut walk = node.iterate_keys(prefix).await.map_err(|error| request_error_reply(&error))?;
     while walk.position().is_some() {
-        let page = walk.next(limits::PAGE_KEYS_MAX).await.map_err(|error| failure(&error))?;
+        let page = walk.next_keys(limits::PAGE_KEYS_MAX).await.map_err(|error| request_error_reply(&error))?;
         if !page.iter().all(|listed| see(&listed.key)) {
             return Ok(false);
         }
@@ -132,8 +126,8 @@ async fn visit(
     Ok(true)
 }
 
-fn sorted(mut keys: Vec<Bytes>) -> Output {
+fn sorted_keys_reply(mut keys: Vec<Bytes>) -> CallReply {
     // A stable sort merges the shards' ascending runs.
     keys.sort();
-    Output::List(keys.into_iter().map(Output::Bytes).collect())
+    CallReply::List(keys.into_iter().map(CallReply::Bytes).collect())
 }

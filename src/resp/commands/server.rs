@@ -1,94 +1,89 @@
 //! Commands about the node and its cluster: `CLUSTER`, `SLOWLOG`, `LATENCY`, `WAIT`, `TIME`.
 
 use steadfast_codec::types::Slot;
-use steadfast_state::commands::args::{NOT_AN_INTEGER, integer};
-use steadfast_state::entry::call::Output;
+use steadfast_state::commands::args::{NOT_AN_INTEGER, parse_integer};
+use steadfast_state::entry::call::CallReply;
 use steadfast_state::failure::{Failure, FailureKind};
 
 use super::keyspace;
-use crate::resp::cluster::Topology;
+use crate::resp::cluster::RedisClusterTopology;
 use crate::resp::command::CommandFlag::{Admin, Audit};
-use crate::resp::command::CommandHandler::Now;
-use crate::resp::command::{HandlerResult, Invocation, MANY, Subcommand};
-use crate::resp::reply::{count, text, unknown_or_wrong_arity};
+use crate::resp::command::ConnectionCommandHandler::Immediate;
+use crate::resp::command::{CommandInvocation, HandlerResult, Subcommand, UNLIMITED_ARGS};
+use crate::resp::reply::{count_reply, text_reply, unknown_or_wrong_arity};
 
 #[rustfmt::skip]
 pub(super) const LATENCY: &[Subcommand] = &[
-    Subcommand("DOCTOR", 0..=0, &[], Now(|it| Ok(text(&it.session.port.stats().diagnosis())))),
-    Subcommand("GRAPH", 1..=1, &[], Now(|it| it.session.port.stats().graph(&it.args[0]))),
-    Subcommand("HISTOGRAM", 0..=MANY, &[], Now(|it| Ok(it.session.port.stats().histograms(it.args)))),
-    Subcommand("HISTORY", 1..=1, &[], Now(|it| Ok(it.session.port.stats().spikes(&it.args[0])))),
-    Subcommand("LATEST", 0..=0, &[], Now(|it| Ok(it.session.port.stats().latest_spike()))),
-    Subcommand("RESET", 0..=MANY, &[], Now(|it| Ok(it.session.port.stats().reset_spikes(it.args)))),
+    Subcommand("DOCTOR", 0..=0, &[], Immediate(|it| Ok(text_reply(&it.session.port.stats().latency_doctor())))),
+    Subcommand("GRAPH", 1..=1, &[], Immediate(|it| it.session.port.stats().latency_graph(&it.args[0]))),
+    Subcommand("HISTOGRAM", 0..=UNLIMITED_ARGS, &[], Immediate(|it| Ok(it.session.port.stats().latency_histogram(it.args)))),
+    Subcommand("HISTORY", 1..=1, &[], Immediate(|it| Ok(it.session.port.stats().latency_history(&it.args[0])))),
+    Subcommand("LATEST", 0..=0, &[], Immediate(|it| Ok(it.session.port.stats().latency_latest()))),
+    Subcommand("RESET", 0..=UNLIMITED_ARGS, &[], Immediate(|it| Ok(it.session.port.stats().reset_latency_events(it.args)))),
 ];
 
 pub(super) const SLOWLOG: &[Subcommand] = &[
-    Subcommand("GET", 0..=1, &[], Now(|it| it.session.port.stats().slow_log(it.args.first()))),
-    Subcommand("LEN", 0..=0, &[], Now(|it| Ok(count(it.session.port.stats().slow_log_len())))),
-    Subcommand("RESET", 0..=0, &[], Now(|it| Ok(it.session.port.stats().reset_slow_log()))),
+    Subcommand("GET", 0..=1, &[], Immediate(|it| it.session.port.stats().handle_slowlog(it.args.first()))),
+    Subcommand("LEN", 0..=0, &[], Immediate(|it| Ok(count_reply(it.session.port.stats().slow_log_len())))),
+    Subcommand("RESET", 0..=0, &[], Immediate(|it| Ok(it.session.port.stats().reset_slow_log()))),
 ];
 
 /// The node owns the script cache, and checks the arguments.
 pub(super) const SCRIPT: &[Subcommand] = &[
-    Subcommand("EXISTS", 0..=MANY, &[], Now(script)),
-    Subcommand("FLUSH", 0..=MANY, &[Admin, Audit("SCRIPT FLUSH")], Now(script)),
-    Subcommand("HELP", 0..=MANY, &[], Now(script)),
-    Subcommand("KILL", 0..=MANY, &[Admin], Now(script)),
-    Subcommand("LOAD", 0..=MANY, &[], Now(script)),
+    Subcommand("EXISTS", 0..=UNLIMITED_ARGS, &[], Immediate(script_command)),
+    Subcommand("FLUSH", 0..=UNLIMITED_ARGS, &[Admin, Audit("SCRIPT FLUSH")], Immediate(script_command)),
+    Subcommand("HELP", 0..=UNLIMITED_ARGS, &[], Immediate(script_command)),
+    Subcommand("KILL", 0..=UNLIMITED_ARGS, &[Admin], Immediate(script_command)),
+    Subcommand("LOAD", 0..=UNLIMITED_ARGS, &[], Immediate(script_command)),
 ];
 
-pub(super) fn script(it: Invocation<'_>) -> HandlerResult {
-    it.session.port.node.script(&it.words[1..])
+pub(super) fn script_command(it: CommandInvocation<'_>) -> HandlerResult {
+    it.session.port.node.run_script_command(&it.argv[1..])
 }
 
-pub(super) fn role(_: Invocation<'_>) -> HandlerResult {
-    Ok(Output::List(vec![text("master"), Output::Integer(0), Output::List(Vec::new())]))
+pub(super) fn role(_: CommandInvocation<'_>) -> HandlerResult {
+    Ok(CallReply::List(vec![text_reply("master"), CallReply::Integer(0), CallReply::List(Vec::new())]))
 }
 
-pub(super) fn time(it: Invocation<'_>) -> HandlerResult {
+pub(super) fn time(it: CommandInvocation<'_>) -> HandlerResult {
     let ms = it.session.port.node.wall_ms();
-    Ok(Output::List([ms / 1_000, ms % 1_000 * 1_000].map(|it| text(&it.to_string())).to_vec()))
+    Ok(CallReply::List([ms / 1_000, ms % 1_000 * 1_000].map(|it| text_reply(&it.to_string())).to_vec()))
 }
 
 /// Returns at once how many replicas beside the leader have a write on disk when it is acknowledged.
-pub(super) fn wait(it: Invocation<'_>) -> HandlerResult {
+pub(super) fn wait_command(it: CommandInvocation<'_>) -> HandlerResult {
     let (timeout, counts) = it.args.split_last().expect("its arity requires one");
-    counts.iter().try_for_each(|count| integer(count).map(drop).ok_or(NOT_AN_INTEGER))?;
-    if integer(timeout).ok_or("timeout is not an integer or out of range")? < 0 {
+    counts.iter().try_for_each(|count| parse_integer(count).map(drop).ok_or(NOT_AN_INTEGER))?;
+    if parse_integer(timeout).ok_or("timeout is not an integer or out of range")? < 0 {
         return Err("timeout is negative".into());
     }
-    let shards = it.session.port.node.routing().shards;
-    Ok(count(shards.iter().map(|shard| shard.replicas.len()).min().unwrap_or(0) / 2))
+    let shards = it.session.port.node.routing_info().shards;
+    Ok(count_reply(shards.iter().map(|shard| shard.replicas.len()).min().unwrap_or(0) / 2))
 }
 
-pub(super) fn wait_aof(it: Invocation<'_>) -> HandlerResult {
-    Ok(Output::List(vec![Output::Integer(1), wait(it)?]))
+pub(super) fn wait_aof(it: CommandInvocation<'_>) -> HandlerResult {
+    Ok(CallReply::List(vec![CallReply::Integer(1), wait_command(it)?]))
 }
 
-pub(super) async fn cluster(it: Invocation<'_>) -> HandlerResult {
+pub(super) async fn cluster_command(it: CommandInvocation<'_>) -> HandlerResult {
     let (port, node) = (&it.session.port, &it.session.login.node);
     let Some(cluster) = port.cluster else {
-        return Err(
-            "This instance has cluster support disabled: use the port of --redis-cluster".into()
-        );
+        return Err("This instance has cluster support disabled: use the port of --redis-cluster".into());
     };
-    let routing = port.node.routing();
-    let topology = Topology { cluster, routing: &routing };
+    let routing = port.node.routing_info();
+    let topology = RedisClusterTopology { cluster, routing: &routing };
     Ok(match (it.args[0].to_ascii_uppercase().as_slice(), &it.args[1..]) {
-        (b"SLOTS", []) => topology.slots(),
-        (b"SHARDS", []) => topology.shards(),
-        (b"NODES", []) => text(&topology.nodes(port.node.status().member.map(|it| it.1))),
-        (b"INFO", []) => text(&topology.info()),
+        (b"SLOTS", []) => topology.slots_reply(),
+        (b"SHARDS", []) => topology.shards_reply(),
+        (b"NODES", []) => text_reply(&topology.format_nodes(port.node.status().member.map(|it| it.1))),
+        (b"INFO", []) => text_reply(&topology.cluster_info_text()),
         (b"MYID", []) => match port.node.status().member {
-            Some((_, node)) => text(&topology.id(node)),
+            Some((_, node)) => text_reply(&topology.redis_node_id(node)),
             None => {
-                return Err(Failure::new(
-                    FailureKind::ClusterDown,
-                    "this node belongs to no cluster yet",
-                ));
+                return Err(Failure::new(FailureKind::ClusterDown, "this node belongs to no cluster yet"));
             }
         },
-        (b"KEYSLOT", [key]) => Output::Integer(Slot::of_bytes(key).number().into()),
+        (b"KEYSLOT", [key]) => CallReply::Integer(Slot::for_key_bytes(key).number().into()),
         (b"COUNTKEYSINSLOT", [slot]) => keyspace::count_in_slot(node, parse_slot(slot)?).await?,
         (b"GETKEYSINSLOT", [slot, count]) => {
             let count = str::from_utf8(count).ok().and_then(|it| it.parse().ok());

@@ -1,32 +1,32 @@
 //! `WATCH`, `UNWATCH` and `EXEC`.
 
-use steadfast_state::entry::call::Output;
+use steadfast_state::entry::call::CallReply;
 
-use crate::resp::command::{HandlerResult, Invocation};
+use crate::resp::command::{CommandInvocation, HandlerResult};
 
-pub(super) async fn watch(Invocation { session, args, .. }: Invocation<'_>) -> HandlerResult {
+pub(super) async fn watch(CommandInvocation { session, args, .. }: CommandInvocation<'_>) -> HandlerResult {
     if session.transaction.is_open() {
         return Err("WATCH inside MULTI is not allowed".into());
     }
-    session.transaction.watch(&session.port, args).await.map(|()| Output::Done)
+    session.transaction.watch(&session.port, args).await.map(|()| CallReply::Done)
 }
 
-pub(super) fn unwatch(it: Invocation<'_>) -> HandlerResult {
+pub(super) fn unwatch(it: CommandInvocation<'_>) -> HandlerResult {
     it.session.transaction.unwatch();
-    Ok(Output::Done)
+    Ok(CallReply::Done)
 }
 
 /// Runs a transaction, and then its connection commands, putting each reply in position.
-pub(super) async fn exec(Invocation { session, table, .. }: Invocation<'_>) -> HandlerResult {
+pub(super) async fn handle_exec(CommandInvocation { session, table, .. }: CommandInvocation<'_>) -> HandlerResult {
     let executed = session.transaction.exec(&session.port, &session.login.node).await?;
-    let Some((mut outputs, deferred)) = executed else { return Ok(Output::Nil) };
-    for (position, words) in deferred {
+    let Some((mut outputs, deferred)) = executed else { return Ok(CallReply::Nil) };
+    for (position, args) in deferred {
         // Rights may have changed since it was queued.
-        let reply = match table.permit(session, &words) {
-            Ok(()) => table.run(session, &words).await,
+        let reply = match table.authorize_session(session, &args) {
+            Ok(()) => table.run(session, &args).await,
             Err(why) => why.into(),
         };
         outputs.insert(position, reply);
     }
-    Ok(Output::List(outputs))
+    Ok(CallReply::List(outputs))
 }

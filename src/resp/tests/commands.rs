@@ -3,10 +3,10 @@
 use super::*;
 
 #[test]
-fn commands_say_where_their_keys_are() {
+fn command_info_reports_key_positions() {
     with_port(1, async |port| {
-        let mut client = Client::connect(&port);
-        let mut ask = async |args: &str| client.ask(&format!("COMMAND {args}")).await;
+        let mut client = RespTestClient::connect(&port);
+        let mut ask = async |args: &str| client.run_inline(&format!("COMMAND {args}")).await;
         let get = "*6 $3 get :2 *1 +readonly :1 :1 :1";
         let mset = "*6 $4 mset :-3 *1 +write :1 :-1 :2";
         let ping = "*6 $4 ping :-1 *0 :0 :0 :0";

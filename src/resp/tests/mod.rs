@@ -4,30 +4,30 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use steadfast_raft::node::api::InitRequest;
-use steadfast_raft::node::{NodeConfig, Seams, Settings};
+use steadfast_raft::node::api::BootstrapRequest;
+use steadfast_raft::node::{NodeConfig, NodeIo, NodeSettings};
 use steadfast_raft::service::Node;
-use steadfast_raft::snapshot::plain::PlainSnapshots;
+use steadfast_raft::snapshot::plain::PlainSnapshotStore;
 use steadfast_raft::sys::clock::SimClock;
 use steadfast_raft::sys::disk::Disk;
 use steadfast_raft::sys::disk::sim::SimDisk;
-use steadfast_raft::sys::net::Address;
-use steadfast_raft::sys::net::sim::Fabric;
-use steadfast_raft::sys::runtime::{Threads, spawn, with_seed};
-use steadfast_raft::transport::token::Token;
+use steadfast_raft::sys::net::PeerAddress;
+use steadfast_raft::sys::net::sim::SimNetwork;
+use steadfast_raft::sys::runtime::{RuntimeThreads, spawn, with_seed};
+use steadfast_raft::transport::token::ClusterToken;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::Instant;
 
-use super::port::Port;
-use super::{PortSettings, connection};
-use crate::access::Gate;
-use crate::access::audit::Audit;
-use crate::memory::Memory;
+use super::port::RedisPortState;
+use super::{RedisPortSettings, connection};
+use crate::access::Authenticator;
+use crate::access::audit::AuditLog;
+use crate::memory::ClientMemoryPools;
 
 mod access;
 mod channels;
 mod commands;
-mod crowds;
+mod many_clients;
 mod memory;
 mod pipelines;
 mod pops;
@@ -37,90 +37,88 @@ mod transactions;
 /// The buffer size of a client's connection.
 const PIPE_BYTES: usize = 64 << 10;
 
-/// Starts a node, founds a cluster of so many shards, and runs a test with it.
+/// Starts a node, bootstraps a cluster of so many shards, and runs a test with it.
 pub(crate) fn with_node(shards: u32, test: impl AsyncFnOnce(Node)) {
-    with_node_and_token(shards, Token::default(), test);
+    with_node_and_token(shards, ClusterToken::default(), test);
 }
 
 /// Does the same with a node that has this token.
-pub(crate) fn with_node_and_token(shards: u32, token: Token, test: impl AsyncFnOnce(Node)) {
+pub(crate) fn with_node_and_token(shards: u32, token: ClusterToken, test: impl AsyncFnOnce(Node)) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()
         .expect("a runtime needs nothing");
     runtime.block_on(with_seed(7, async {
-        let node = node(token).await;
-        let nodes = vec![Address("m1:7401".into())];
-        let request = InitRequest { nodes, shards, replicas: 3 };
+        let node = start_node(token).await;
+        let nodes = vec![PeerAddress("m1:7401".into())];
+        let request = BootstrapRequest { nodes, shards, replicas: 3 };
         let deadline = Instant::now() + Duration::from_secs(30);
-        node.init(request, deadline).await.expect("it is free");
+        node.init_cluster(request, deadline).await.expect("it is free");
         test(node).await;
     }));
 }
 
 /// Does the same with the port of such a node, once it serves.
-fn with_port(shards: u32, test: impl AsyncFnOnce(Arc<Port>)) {
-    with_port_and_memory(shards, &Memory::new(None), test);
+fn with_port(shards: u32, test: impl AsyncFnOnce(Arc<RedisPortState>)) {
+    with_port_and_memory(shards, &ClientMemoryPools::new(None), test);
 }
 
-fn with_port_and_memory(shards: u32, memory: &Memory, test: impl AsyncFnOnce(Arc<Port>)) {
+fn with_port_and_memory(shards: u32, memory: &ClientMemoryPools, test: impl AsyncFnOnce(Arc<RedisPortState>)) {
     with_node(shards, async |node| {
-        let port = Arc::new(Port::new(
+        let port = Arc::new(RedisPortState::new(
             &node,
-            Gate::new(Audit::default()).into(),
+            Authenticator::new(AuditLog::default()).into(),
             7501,
-            PortSettings { cluster: None, files: None, memory },
+            RedisPortSettings { cluster: None, files: None, memory },
         ));
-        let mut client = Client::connect(&port);
-        while !client.ask("SET ready 1").await.ends_with("+OK") {}
-        assert_eq!(client.ask("DEL ready").await, ":1");
+        let mut client = RespTestClient::connect(&port);
+        while !client.run_inline("SET ready 1").await.ends_with("+OK") {}
+        assert_eq!(client.run_inline("DEL ready").await, ":1");
         drop(client);
         test(port).await;
     });
 }
 
-async fn node(token: Token) -> Node {
+async fn start_node(token: ClusterToken) -> Node {
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(7));
     // As the server does: not on the thread that serves.
-    let open = || PlainSnapshots::open(Arc::clone(&disk), Path::new("/data/snapshots"));
+    let open = || PlainSnapshotStore::open(Arc::clone(&disk), Path::new("/data/snapshots"));
     let plain = std::thread::scope(|scope| scope.spawn(open).join().expect("no panic"));
-    let seams = Seams {
-        threads: Threads::default(),
+    let seams = NodeIo {
+        threads: RuntimeThreads::default(),
         clock: Arc::new(SimClock::new(1_800_000_000_000)),
         disk: Arc::clone(&disk),
-        net: Arc::new(Fabric::new(7).host("m1")),
+        net: Arc::new(SimNetwork::new(7).host_network("m1")),
         snapshots: Arc::new(plain.expect("there is room")),
     };
     let config = NodeConfig {
         data: PathBuf::from("/data"),
-        peer_listen: Address("m1:7401".into()),
-        peer_advertise: Address("m1:7401".into()),
+        peer_listen: PeerAddress("m1:7401".into()),
+        peer_advertise: PeerAddress("m1:7401".into()),
         http_advertise: "http://m1:7301".into(),
         seeds: Vec::new(),
         zone: None,
         token,
-        settings: Settings::default(),
+        settings: NodeSettings::default(),
     };
     Node::start(config, seams).await.expect("it starts")
 }
 
-/// Encodes a command as clients do.
-fn encode(words: &[impl AsRef<str>]) -> String {
-    let word = |word: &str| format!("${}\r\n{word}\r\n", word.len());
-    format!("*{}\r\n{}", words.len(), words.iter().map(|it| word(it.as_ref())).collect::<String>())
+fn encode_command(args: &[impl AsRef<str>]) -> String {
+    let arg = |arg: &str| format!("${}\r\n{arg}\r\n", arg.len());
+    format!("*{}\r\n{}", args.len(), args.iter().map(|it| arg(it.as_ref())).collect::<String>())
 }
 
-/// A client.
-struct Client {
+struct RespTestClient {
     stream: DuplexStream,
 }
 
-impl Client {
-    fn connect(port: &Arc<Port>) -> Self {
+impl RespTestClient {
+    fn connect(port: &Arc<RedisPortState>) -> Self {
         let (near, far) = duplex(PIPE_BYTES);
-        let client = port.clients.enter(([127, 0, 0, 1], 1).into(), ([127, 0, 0, 1], 7501).into());
-        drop(spawn(connection::serve(far, Arc::clone(port), client)));
+        let client = port.clients.register(([127, 0, 0, 1], 1).into(), ([127, 0, 0, 1], 7501).into());
+        drop(spawn(connection::serve_connection(far, Arc::clone(port), client)));
         Self { stream: near }
     }
 
@@ -129,21 +127,21 @@ impl Client {
     }
 
     /// Sends inline commands, and returns all replies as text.
-    async fn ask(&mut self, commands: &str) -> String {
+    async fn run_inline(&mut self, commands: &str) -> String {
         const END: &[u8] = b"$3\r\nend\r\n";
         self.send(format!("{commands}\r\nECHO end\r\n")).await;
-        let mut answers = Vec::new();
-        while !answers.ends_with(END) {
-            let read = self.stream.read_buf(&mut answers).await.expect("it answers");
-            assert_ne!(read, 0, "closed behind {}", answers.escape_ascii());
+        let mut replies = Vec::new();
+        while !replies.ends_with(END) {
+            let read = self.stream.read_buf(&mut replies).await.expect("it answers");
+            assert_ne!(read, 0, "closed behind {}", replies.escape_ascii());
         }
-        answers.truncate(answers.len() - END.len());
-        let text = String::from_utf8_lossy(&answers).into_owned();
+        replies.truncate(replies.len() - END.len());
+        let text = String::from_utf8_lossy(&replies).into_owned();
         text.split_whitespace().collect::<Vec<_>>().join(" ")
     }
 
     /// Does the same for encoded commands, and reads while it sends: neither may fit into the connection.
-    async fn exchange(&mut self, commands: &str) -> String {
+    async fn run_encoded(&mut self, commands: &str) -> String {
         const END: &[u8] = b"$3\r\nend\r\n";
         let (mut reads, mut writes) = tokio::io::split(&mut self.stream);
         let commands = format!("{commands}ECHO end\r\n");
@@ -160,16 +158,14 @@ impl Client {
         replies
     }
 
-    /// Reads replies and expects these bytes.
-    async fn takes(&mut self, expected: &[u8]) {
+    async fn expect_bytes(&mut self, expected: &[u8]) {
         let mut taken = vec![0; expected.len()];
         self.stream.read_exact(&mut taken).await.expect("it answers");
         let shown = |bytes: &[u8]| bytes[..bytes.len().min(200)].escape_ascii().to_string();
         assert!(taken == expected, "{}, not {}", shown(&taken), shown(expected));
     }
 
-    /// Returns what comes until the connection is closed.
-    async fn rest(&mut self) -> String {
+    async fn read_to_end(&mut self) -> String {
         let mut rest = Vec::new();
         self.stream.read_to_end(&mut rest).await.expect("it closes in order");
         rest.escape_ascii().to_string()
@@ -177,32 +173,29 @@ impl Client {
 }
 
 #[test]
-fn what_is_under_a_key_happens_in_order_in_a_pipeline() {
+fn pipelined_commands_on_one_key_run_in_order() {
     with_port(6, async |port| {
-        let mut client = Client::connect(&port);
-        let pipeline =
-            "SET a 1\r\nGET a\r\nINCR a\r\nINCR b\r\nGET a\r\nGET none\r\nINCR a\r\nGET a\r\nGET b";
-        let answers = "+OK $1 1 :2 :1 $1 2 $-1 :3 $1 3 $1 1";
-        assert_eq!(client.ask(pipeline).await, answers);
-        assert_eq!(client.ask("SADD s x y\r\nSINTERCARD 1 s").await, ":2 :2", "keys are counted");
+        let mut client = RespTestClient::connect(&port);
+        let pipeline = "SET a 1\r\nGET a\r\nINCR a\r\nINCR b\r\nGET a\r\nGET none\r\nINCR a\r\nGET a\r\nGET b";
+        let replies = "+OK $1 1 :2 :1 $1 2 $-1 :3 $1 3 $1 1";
+        assert_eq!(client.run_inline(pipeline).await, replies);
+        assert_eq!(client.run_inline("SADD s x y\r\nSINTERCARD 1 s").await, ":2 :2", "keys are counted");
         // Errors keep their position among the replies.
         let pipeline = "GET\r\nGET a\r\nNOSUCH x\r\nINCR a\r\nPING";
-        let answers = "-ERR wrong number of arguments for 'get' command $1 3 \
+        let replies = "-ERR wrong number of arguments for 'get' command $1 3 \
                        -ERR unknown command 'NOSUCH', with args beginning with: 'x' :4 +PONG";
-        assert_eq!(client.ask(pipeline).await, answers);
+        assert_eq!(client.run_inline(pipeline).await, replies);
     });
 }
 
 #[test]
-fn commands_about_many_slots_are_split_and_put_together() {
+fn multi_slot_commands_are_split_and_their_replies_merged() {
     with_port(6, async |port| {
-        let mut client = Client::connect(&port);
-        let pipeline =
-            "MSET a 1 b 2 c 3\r\nMGET a b none c\r\nEXISTS a b b none\r\nDEL a b none\r\nMGET a c";
-        let answers = "+OK *4 $1 1 $1 2 $-1 $1 3 :3 :2 *2 $-1 $1 3";
-        assert_eq!(client.ask(pipeline).await, answers);
-        let apart =
-            client.ask("MSETNX a 1 b 2\r\nMULTI\r\nSET a 1\r\nSET b 1\r\nEXEC\r\nGET a").await;
+        let mut client = RespTestClient::connect(&port);
+        let pipeline = "MSET a 1 b 2 c 3\r\nMGET a b none c\r\nEXISTS a b b none\r\nDEL a b none\r\nMGET a c";
+        let replies = "+OK *4 $1 1 $1 2 $-1 $1 3 :3 :2 *2 $-1 $1 3";
+        assert_eq!(client.run_inline(pipeline).await, replies);
+        let apart = client.run_inline("MSETNX a 1 b 2\r\nMULTI\r\nSET a 1\r\nSET b 1\r\nEXEC\r\nGET a").await;
         let crossslot = "-CROSSSLOT Keys in request don't hash to the same slot";
         assert!(apart.starts_with(&format!("{crossslot} +OK +QUEUED +QUEUED {crossslot}: ")));
         assert!(apart.ends_with(" $-1"), "{apart}");
@@ -210,12 +203,12 @@ fn commands_about_many_slots_are_split_and_put_together() {
 }
 
 #[test]
-fn with_one_shard_any_keys_change_at_once() {
+fn multi_key_commands_are_atomic_with_one_shard() {
     with_port(1, async |port| {
-        let mut client = Client::connect(&port);
-        assert_eq!(client.ask("MSETNX a 1 b 2\r\nMSETNX b 1 c 2\r\nRENAME a c").await, ":1 :0 +OK");
+        let mut client = RespTestClient::connect(&port);
+        assert_eq!(client.run_inline("MSETNX a 1 b 2\r\nMSETNX b 1 c 2\r\nRENAME a c").await, ":1 :0 +OK");
         assert_eq!(
-            client.ask("WATCH a b\r\nMULTI\r\nINCR b\r\nGET c\r\nEXEC").await,
+            client.run_inline("WATCH a b\r\nMULTI\r\nINCR b\r\nGET c\r\nEXEC").await,
             "+OK +OK +QUEUED +QUEUED *2 :3 $1 1"
         );
     });
@@ -224,19 +217,19 @@ fn with_one_shard_any_keys_change_at_once() {
 #[test]
 fn flush_with_an_unknown_option_deletes_nothing() {
     with_port(6, async |port| {
-        let mut client = Client::connect(&port);
-        assert_eq!(client.ask("SET a 1").await, "+OK");
+        let mut client = RespTestClient::connect(&port);
+        assert_eq!(client.run_inline("SET a 1").await, "+OK");
         for flush in ["FLUSHALL NOPE", "FLUSHDB 1", "FLUSHALL SYNC NOPE"] {
-            assert_eq!(client.ask(flush).await, "-ERR syntax error");
+            assert_eq!(client.run_inline(flush).await, "-ERR syntax error");
         }
-        assert_eq!(client.ask("DBSIZE\r\nFLUSHDB async\r\nDBSIZE").await, ":1 +OK :0");
+        assert_eq!(client.run_inline("DBSIZE\r\nFLUSHDB async\r\nDBSIZE").await, ":1 +OK :0");
     });
 }
 
 #[test]
 fn bad_arguments_get_the_errors_of_redis() {
     with_port(1, async |port| {
-        let mut client = Client::connect(&port);
+        let mut client = RespTestClient::connect(&port);
         for (command, error) in [
             ("LRANGE k x", "wrong number of arguments for 'lrange' command"),
             ("INCRBY k x y", "wrong number of arguments for 'incrby' command"),
@@ -246,18 +239,18 @@ fn bad_arguments_get_the_errors_of_redis() {
             ("CLIENT KILL TYPE NOPE", "Unknown client type 'NOPE'"),
             ("WAIT 0 NOPE", "timeout is not an integer or out of range"),
         ] {
-            assert_eq!(client.ask(command).await, format!("-ERR {error}"));
+            assert_eq!(client.run_inline(command).await, format!("-ERR {error}"));
         }
-        assert!(client.ask("CONFIG HELP").await.ends_with("+GET +RESETSTAT +SET"));
+        assert!(client.run_inline("CONFIG HELP").await.ends_with("+GET +RESETSTAT +SET"));
     });
 }
 
 /// Sends each command, and expects the reply of Redis 7.0.15.
 fn check_replies(cases: &[(&str, &str)]) {
     with_port(1, async |port| {
-        let mut client = Client::connect(&port);
+        let mut client = RespTestClient::connect(&port);
         for (command, reply) in cases {
-            assert_eq!(client.ask(command).await, *reply, "{command}");
+            assert_eq!(client.run_inline(command).await, *reply, "{command}");
         }
     });
 }
@@ -298,7 +291,7 @@ fn edge_numbers_get_the_replies_of_redis() {
 }
 
 #[test]
-fn wrong_words_get_the_errors_of_redis() {
+fn invalid_options_get_the_errors_of_redis() {
     let syntax = "-ERR syntax error";
     check_replies(&[
         ("BITCOUNT k 0 1 BIT x", syntax),
@@ -314,10 +307,7 @@ fn wrong_words_get_the_errors_of_redis() {
         ("XGROUP CREATE k g", "-ERR wrong number of arguments for 'xgroup|create' command"),
         ("CLIENT ID x", "-ERR wrong number of arguments for 'client|id' command"),
         ("RANDOMKEY x", "-ERR wrong number of arguments for 'randomkey' command"),
-        (
-            "SLOWLOG GET 1 2",
-            "-ERR unknown subcommand or wrong number of arguments for 'GET'. Try SLOWLOG HELP.",
-        ),
+        ("SLOWLOG GET 1 2", "-ERR unknown subcommand or wrong number of arguments for 'GET'. Try SLOWLOG HELP."),
         ("CONFIG SET nope 1", "-ERR Unknown option or number of arguments for CONFIG SET - 'nope'"),
         ("FUNCTION LIST Nope", "-ERR Unknown argument Nope"),
         ("nope a\\b", "-ERR unknown command 'nope', with args beginning with: 'a\\b'"),
@@ -327,117 +317,105 @@ fn wrong_words_get_the_errors_of_redis() {
 #[test]
 fn a_bad_argument_fails_alone_in_a_transaction() {
     with_port(1, async |port| {
-        let mut client = Client::connect(&port);
-        let replies = client.ask("MULTI\r\nSET a 1\r\nINCRBY a x\r\nGET a\r\nEXEC").await;
+        let mut client = RespTestClient::connect(&port);
+        let replies = client.run_inline("MULTI\r\nSET a 1\r\nINCRBY a x\r\nGET a\r\nEXEC").await;
         let executed = "*3 +OK -ERR value is not an integer or out of range $1 1";
         assert_eq!(replies, format!("+OK +QUEUED +QUEUED +QUEUED {executed}"));
         // Redis would run these: half of the transaction must not be applied instead.
         for over_limit in [&format!("SET {} 2", "k".repeat(2_000)), "SETBIT a 10000000 1"] {
-            let replies =
-                client.ask(&format!("MULTI\r\nDEL a\r\n{over_limit}\r\nEXEC\r\nGET a")).await;
+            let replies = client.run_inline(&format!("MULTI\r\nDEL a\r\n{over_limit}\r\nEXEC\r\nGET a")).await;
             assert!(replies.ends_with("previous errors. $1 1"), "{replies}");
         }
     });
 }
 
 #[test]
-fn transactions_notice_what_changed_and_what_was_wrong() {
+fn exec_aborts_on_watched_changes_and_queueing_errors() {
     with_port(6, async |port| {
-        let [mut client, mut other] = [Client::connect(&port), Client::connect(&port)];
-        assert_eq!(client.ask("WATCH a").await, "+OK");
-        assert_eq!(other.ask("SET a 1").await, "+OK");
-        assert_eq!(client.ask("MULTI\r\nEXEC\r\nMULTI\r\nEXEC").await, "+OK *-1 +OK *0");
+        let [mut client, mut other] = [RespTestClient::connect(&port), RespTestClient::connect(&port)];
+        assert_eq!(client.run_inline("WATCH a").await, "+OK");
+        assert_eq!(other.run_inline("SET a 1").await, "+OK");
+        assert_eq!(client.run_inline("MULTI\r\nEXEC\r\nMULTI\r\nEXEC").await, "+OK *-1 +OK *0");
         let own = "MULTI\r\nPING\r\nSET own 1\r\nECHO a\r\nGET own\r\nEXEC";
-        let answers = "+OK +QUEUED +QUEUED +QUEUED +QUEUED *4 +PONG +OK $1 a $1 1";
-        assert_eq!(client.ask(own).await, answers);
-        let wrong = client.ask("MULTI\r\nSET a\r\nSET a 2\r\nEXEC\r\nGET a").await;
+        let replies = "+OK +QUEUED +QUEUED +QUEUED +QUEUED *4 +PONG +OK $1 a $1 1";
+        assert_eq!(client.run_inline(own).await, replies);
+        let wrong = client.run_inline("MULTI\r\nSET a\r\nSET a 2\r\nEXEC\r\nGET a").await;
         assert!(
-            wrong.ends_with(
-                "+QUEUED -EXECABORT Transaction discarded because of previous errors. $1 1"
-            ),
+            wrong.ends_with("+QUEUED -EXECABORT Transaction discarded because of previous errors. $1 1"),
             "{wrong}"
         );
-        let failing = client.ask("MULTI\r\nSET a x\r\nINCR a\r\nGET a\r\nEXEC").await;
-        assert!(
-            failing.ends_with("*3 +OK -ERR value is not an integer or out of range $1 x"),
-            "{failing}"
-        );
+        let failing = client.run_inline("MULTI\r\nSET a x\r\nINCR a\r\nGET a\r\nEXEC").await;
+        assert!(failing.ends_with("*3 +OK -ERR value is not an integer or out of range $1 x"), "{failing}");
     });
 }
 
 /// What no replica could read would halt the shard.
 #[test]
-fn commands_of_many_words_are_refused_or_split() {
+fn commands_with_too_many_arguments_are_refused_or_split() {
     for shards in [1, 6] {
         with_port(shards, async |port| {
-            let mut client = Client::connect(&port);
+            let mut client = RespTestClient::connect(&port);
             for count in [16_384, 70_000] {
-                let words = "$1\r\nx\r\n".repeat(count);
-                let command =
-                    |start: &str, own: usize| format!("*{}\r\n{start}{words}", count + own);
+                let args = "$1\r\nx\r\n".repeat(count);
+                let command = |start: &str, own: usize| format!("*{}\r\n{start}{args}", count + own);
                 client.send(command("$5\r\nRPUSH\r\n$4\r\n{t}l\r\n", 2)).await;
-                let refused = client.ask("PING").await;
+                let refused = client.run_inline("PING").await;
                 assert!(refused.starts_with(&format!("-ERR the command has {} words", count + 1)));
                 client.send(command("$3\r\nDEL\r\n", 1)).await;
                 client.send(command("$6\r\nEXISTS\r\n", 1)).await;
-                assert_eq!(client.ask("PING").await, ":0 :0 +PONG");
+                assert_eq!(client.run_inline("PING").await, ":0 :0 +PONG");
             }
-            assert_eq!(client.ask("SET {t}a 1\r\nGET {t}a\r\nLLEN {t}l").await, "+OK $1 1 :0");
+            assert_eq!(client.run_inline("SET {t}a 1\r\nGET {t}a\r\nLLEN {t}l").await, "+OK $1 1 :0");
         });
     }
 }
 
 /// A log entry has a bounded size, and what does not fit must not get there.
 #[test]
-fn what_fits_no_entry_is_refused_in_time() {
+fn commands_too_large_for_a_log_entry_are_refused_early() {
     with_port(6, async |port| {
-        let mut client = Client::connect(&port);
+        let mut client = RespTestClient::connect(&port);
         let value = "v".repeat(1 << 20);
         let pair = |n| format!("$4\r\n{{t}}{n}\r\n$1048576\r\n{value}\r\n");
         let set = |n| format!("*3\r\n$3\r\nSET\r\n{}", pair(n));
         client.send(["*5\r\n$4\r\nMSET\r\n", &pair(1), &pair(2)].concat()).await;
-        let refused = client.ask("PING").await;
+        let refused = client.run_inline("PING").await;
         assert!(refused.starts_with("-ERR the command has 2097"), "{refused}");
         client.send(["MULTI\r\n", &set(1), &set(2), "EXEC\r\n"].concat()).await;
-        let refused = client.ask("EXISTS {t}1").await;
+        let refused = client.run_inline("EXISTS {t}1").await;
         let expected = "+OK +QUEUED -ERR the transaction is too long -EXECABORT Transaction discarded \
                         because of previous errors. :0";
         assert_eq!(refused, expected);
         // Without a transaction they are no trouble.
         client.send([set(1), set(2), set(3)].concat()).await;
-        assert_eq!(client.ask("STRLEN {t}3").await, "+OK +OK +OK :1048576");
+        assert_eq!(client.run_inline("STRLEN {t}3").await, "+OK +OK +OK :1048576");
     });
 }
 
 #[test]
-fn a_protocol_error_is_said_and_ends_its_connection_alone() {
+fn a_protocol_error_is_reported_and_closes_only_its_connection() {
     with_port(6, async |port| {
-        let [mut client, mut other] = [Client::connect(&port), Client::connect(&port)];
+        let [mut client, mut other] = [RespTestClient::connect(&port), RespTestClient::connect(&port)];
         client.send("SET a 1\r\n*1\r\n!4\r\nPING\r\n").await;
         client.stream.shutdown().await.expect("it is open");
-        assert_eq!(
-            client.rest().await,
-            "+OK\\r\\n-ERR Protocol error: expected \\'$\\', got \\'!\\'\\r\\n"
-        );
-        assert_eq!(other.ask("GET a").await, "$1 1");
+        assert_eq!(client.read_to_end().await, "+OK\\r\\n-ERR Protocol error: expected \\'$\\', got \\'!\\'\\r\\n");
+        assert_eq!(other.run_inline("GET a").await, "$1 1");
         other.send("QUIT\r\nGET a\r\n").await;
-        assert_eq!(other.rest().await, "+OK\\r\\n");
+        assert_eq!(other.read_to_end().await, "+OK\\r\\n");
     });
 }
 
 #[test]
-fn clients_choose_their_protocol_in_a_pipeline() {
+fn hello_switches_the_protocol_within_a_pipeline() {
     with_port(6, async |port| {
-        let mut client = Client::connect(&port);
-        let answers = client
-            .ask(
-                "GET none\r\nHELLO 3 SETNAME me\r\nGET none\r\nCLIENT GETNAME\r\nRESET\r\nGET none",
-            )
+        let mut client = RespTestClient::connect(&port);
+        let replies = client
+            .run_inline("GET none\r\nHELLO 3 SETNAME me\r\nGET none\r\nCLIENT GETNAME\r\nRESET\r\nGET none")
             .await;
-        assert!(answers.starts_with("$-1 %7 $6 server $5 redis "), "{answers}");
-        assert!(answers.ends_with("_ $2 me +RESET $-1"), "{answers}");
-        assert!(client.ask("GET a\r\nCLIENT INFO").await.contains(" cmd=client "));
-        let refused = client.ask("HELLO 4\r\nHELLO x\r\nHELLO 2 NO").await;
+        assert!(replies.starts_with("$-1 %7 $6 server $5 redis "), "{replies}");
+        assert!(replies.ends_with("_ $2 me +RESET $-1"), "{replies}");
+        assert!(client.run_inline("GET a\r\nCLIENT INFO").await.contains(" cmd=client "));
+        let refused = client.run_inline("HELLO 4\r\nHELLO x\r\nHELLO 2 NO").await;
         let expected = "-NOPROTO unsupported protocol version \
                         -ERR Protocol version is not an integer or out of range \
                         -ERR Syntax error in HELLO option 'NO'";
@@ -446,11 +424,11 @@ fn clients_choose_their_protocol_in_a_pipeline() {
 }
 
 #[test]
-fn info_has_what_exporters_read() {
+fn info_has_the_fields_that_exporters_read() {
     with_port(6, async |port| {
-        let mut client = Client::connect(&port);
-        client.ask("SET a 1 EX 100\r\nSET b 1\r\nGET a\r\nGET none").await;
-        let info = client.ask("INFO everything").await + " ";
+        let mut client = RespTestClient::connect(&port);
+        client.run_inline("SET a 1 EX 100\r\nSET b 1\r\nGET a\r\nGET none").await;
+        let info = client.run_inline("INFO everything").await + " ";
         for line in [
             "redis_version:7.0.15",
             "arch_bits:64",
@@ -465,7 +443,7 @@ fn info_has_what_exporters_read() {
             assert!(info.contains(&format!(" {line} ")), "{line} in {info}");
         }
         assert!(info.contains(" cmdstat_get:calls=2,usec="), "{info}");
-        let one = client.ask("INFO keyspace").await;
+        let one = client.run_inline("INFO keyspace").await;
         assert!(one.ends_with("# Keyspace db0:keys=2,expires=1,avg_ttl=0"), "{one}");
     });
 }

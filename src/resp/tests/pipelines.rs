@@ -3,8 +3,8 @@
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use steadfast_raft::node::api::Consistency;
-use steadfast_state::entry::call::Call;
+use steadfast_raft::node::api::ReadConsistency;
+use steadfast_state::entry::call::RedisCall;
 
 use super::*;
 
@@ -45,13 +45,13 @@ const LISTS: [&str; 3] = ["{a}list", "{a}queue", "{b}list"];
 
 fn random_command(random: &mut StdRng) -> String {
     let rule = COMMANDS.choose(random).expect("there are some");
-    let words = rule.split(' ').map(|word| match word {
+    let args = rule.split(' ').map(|arg| match arg {
         "k" => KEYS.choose(random).expect("there are some").to_string(),
         "l" => LISTS.choose(random).expect("there are some").to_string(),
         "v" => random.random_range(0..10).to_string(),
-        word => word.to_owned(),
+        arg => arg.to_owned(),
     });
-    encode(&words.collect::<Vec<_>>())
+    encode_command(&args.collect::<Vec<_>>())
 }
 
 fn random_pipeline(random: &mut StdRng) -> Vec<String> {
@@ -62,30 +62,30 @@ fn random_pipeline(random: &mut StdRng) -> Vec<String> {
             continue;
         }
         if random.random_bool(0.5) {
-            commands.push(encode(&["WATCH", KEYS.choose(random).expect("there are some")]));
+            commands.push(encode_command(&["WATCH", KEYS.choose(random).expect("there are some")]));
             commands.push(random_command(random));
         }
-        commands.push(encode(&["MULTI"]));
+        commands.push(encode_command(&["MULTI"]));
         commands.extend((0..random.random_range(0..4)).map(|_| random_command(random)));
-        commands.push(encode(&[if random.random_bool(0.9) { "EXEC" } else { "DISCARD" }]));
+        commands.push(encode_command(&[if random.random_bool(0.9) { "EXEC" } else { "DISCARD" }]));
     }
     commands
 }
 
 /// Returns the replies to each pipeline, and all values after it.
-fn outcomes(shards: u32, pipelines: &[Vec<String>], one_by_one: bool) -> Vec<String> {
-    let gets = KEYS.map(|key| encode(&["GET", key])).concat();
-    let state = gets + &LISTS.map(|list| encode(&["LRANGE", list, "0", "-1"])).concat();
+fn run_pipelines(shards: u32, pipelines: &[Vec<String>], one_by_one: bool) -> Vec<String> {
+    let gets = KEYS.map(|key| encode_command(&["GET", key])).concat();
+    let state = gets + &LISTS.map(|list| encode_command(&["LRANGE", list, "0", "-1"])).concat();
     let mut outcomes = Vec::new();
     with_port(shards, async |port| {
-        let mut client = Client::connect(&port);
+        let mut client = RespTestClient::connect(&port);
         for commands in pipelines {
             for together in commands.chunks(if one_by_one { 1 } else { usize::MAX }) {
                 client.send(together.concat()).await;
                 // Time passes only once the node has nothing left to do.
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
-            outcomes.push(client.exchange("").await + &client.exchange(&state).await);
+            outcomes.push(client.run_encoded("").await + &client.run_encoded(&state).await);
         }
     });
     outcomes
@@ -97,7 +97,7 @@ fn random_pipelines_equal_their_commands_one_by_one() {
     let mut random = StdRng::seed_from_u64(seed);
     for shards in [1, 3] {
         let pipelines: Vec<_> = (0..40).map(|_| random_pipeline(&mut random)).collect();
-        let [expected, found] = [true, false].map(|it| outcomes(shards, &pipelines, it));
+        let [expected, found] = [true, false].map(|it| run_pipelines(shards, &pipelines, it));
         for (pipeline, (expected, found)) in pipelines.iter().zip(expected.iter().zip(&found)) {
             assert_eq!(found, expected, "seed {seed}, {shards} shards: {pipeline:?}");
         }
@@ -107,11 +107,10 @@ fn random_pipelines_equal_their_commands_one_by_one() {
 #[test]
 fn reads_between_writes_share_their_round() {
     with_port(1, async |port| {
-        let mut client = Client::connect(&port);
-        let expected: String =
-            (1..=300).map(|n| format!(":{n}\r\n${}\r\n{n}\r\n", n.to_string().len())).collect();
+        let mut client = RespTestClient::connect(&port);
+        let expected: String = (1..=300).map(|n| format!(":{n}\r\n${}\r\n{n}\r\n", n.to_string().len())).collect();
         let commands = "INCR a\r\nGET a\r\n".repeat(300);
-        let (replies, seen) = mutations_during(&port, client.exchange(&commands)).await;
+        let (replies, seen) = mutations_during(&port, client.run_encoded(&commands)).await;
         assert_eq!(replies, expected);
         // Between rounds, another client would see the counter on its way.
         assert!(seen.iter().all(|it| [0, 300].contains(it)), "{seen:?}");
@@ -121,40 +120,35 @@ fn reads_between_writes_share_their_round() {
 #[test]
 fn replies_too_large_for_one_batch_fail_no_command() {
     with_port(1, async |port| {
-        let mut client = Client::connect(&port);
+        let mut client = RespTestClient::connect(&port);
         let value = |n: u32| n.to_string().repeat(700_000);
         let bulk = |n| format!("$700000\r\n{}\r\n", value(n));
-        let pushes: String = (0..8).map(|n| encode(&["RPUSH", "list", &value(n)])).collect();
-        client.exchange(&(pushes + &encode(&["SET", "a", &value(9)]))).await;
+        let pushes: String = (0..8).map(|n| encode_command(&["RPUSH", "list", &value(n)])).collect();
+        client.run_encoded(&(pushes + &encode_command(&["SET", "a", &value(9)]))).await;
         let reads: String = (1..=8).map(|n| format!(":{n}\r\n{}", bulk(9))).collect();
-        assert!(client.exchange(&"INCR n\r\nGET a\r\n".repeat(8)).await == reads);
+        assert!(client.run_encoded(&"INCR n\r\nGET a\r\n".repeat(8)).await == reads);
         let pops: String = (0..8).map(bulk).collect();
-        assert!(client.exchange(&"LPOP list\r\n".repeat(8)).await == pops);
+        assert!(client.run_encoded(&"LPOP list\r\n".repeat(8)).await == pops);
         // Scripts share a limit on their writes.
-        let script = encode(&[
-            "EVAL",
-            "return redis.call('SET', KEYS[1], redis.call('GET', 'a'))",
-            "1",
-            "b",
-        ]);
-        assert_eq!(client.exchange(&script.repeat(5)).await, "+OK\r\n".repeat(5));
+        let script = encode_command(&["EVAL", "return redis.call('SET', KEYS[1], redis.call('GET', 'a'))", "1", "b"]);
+        assert_eq!(client.run_encoded(&script.repeat(5)).await, "+OK\r\n".repeat(5));
     });
 }
 
 /// Returns the number of mutations in the shard of the key `{a}`.
-async fn mutations(port: &Port) -> u64 {
-    let mut calls: Vec<Call> = vec![port.node.parse(b"GET", vec!["{a}".into()]).expect("valid")];
+async fn shard_revision(port: &RedisPortState) -> u64 {
+    let mut calls: Vec<RedisCall> = vec![port.node.parse_call(b"GET", vec!["{a}".into()]).expect("valid")];
     let deadline = Instant::now() + Duration::from_secs(1);
-    let read = port.node.run(&mut calls, Consistency::Linearizable, deadline).await;
+    let read = port.node.run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await;
     read.expect("it serves").header.applied.0
 }
 
 /// Runs `work`, and returns the numbers of new mutations that a reader sees meanwhile, and last after it.
-async fn mutations_during<T>(port: &Port, work: impl Future<Output = T>) -> (T, Vec<u64>) {
-    let (before, mut seen) = (mutations(port).await, Vec::new());
+async fn mutations_during<T>(port: &RedisPortState, work: impl Future<Output = T>) -> (T, Vec<u64>) {
+    let (before, mut seen) = (shard_revision(port).await, Vec::new());
     let watch = async {
         loop {
-            seen.push(mutations(port).await - before);
+            seen.push(shard_revision(port).await - before);
             tokio::time::advance(Duration::from_micros(100)).await;
         }
     };
@@ -162,49 +156,44 @@ async fn mutations_during<T>(port: &Port, work: impl Future<Output = T>) -> (T, 
         done = work => done,
         never = watch => never,
     };
-    seen.push(mutations(port).await - before);
+    seen.push(shard_revision(port).await - before);
     seen.dedup();
     (done, seen)
 }
 
 #[test]
-fn large_commands_about_many_slots_are_atomic_in_each() {
+fn large_multi_slot_commands_are_atomic_per_slot() {
     with_port(6, async |port| {
-        let [mut writer, mut reader] = [Client::connect(&port), Client::connect(&port)];
+        let [mut writer, mut reader] = [RespTestClient::connect(&port), RespTestClient::connect(&port)];
         let many: Vec<_> = (0..17_000).map(|n| format!("{{a}}{n}")).collect();
         let pairs = many.iter().flat_map(|key| [key.as_str(), "v"]);
         let large = "v".repeat(600_000);
         for (command, count) in [
             (vec!["MSET", "{a}0", &large, "{b}", "v", "{a}16999", &large], 2),
             (["MSET", "{b}", "v"].into_iter().chain(pairs).collect(), many.len()),
-            (
-                ["DEL", "{b}"].into_iter().chain(many.iter().map(String::as_str)).collect(),
-                many.len(),
-            ),
+            (["DEL", "{b}"].into_iter().chain(many.iter().map(String::as_str)).collect(), many.len()),
         ] {
-            let (reply, seen) = mutations_during(&port, writer.exchange(&encode(&command))).await;
+            let (reply, seen) = mutations_during(&port, writer.run_encoded(&encode_command(&command))).await;
             assert!(!reply.starts_with('-'), "{reply}");
             assert_eq!(seen.len(), 2, "{count} keys: {seen:?}");
         }
         // What cannot be atomic is refused as a whole.
         let mib = "v".repeat(1 << 20);
-        let refused =
-            writer.exchange(&encode(&["MSET", "{b}", "v", "{a}0", &mib, "{a}1", &mib])).await;
+        let refused = writer.run_encoded(&encode_command(&["MSET", "{b}", "v", "{a}0", &mib, "{a}1", &mib])).await;
         assert!(refused.starts_with("-ERR the command has 2097"), "{refused}");
-        assert_eq!(reader.ask("EXISTS {a}0 {b} {a}1").await, ":0");
+        assert_eq!(reader.run_inline("EXISTS {a}0 {b} {a}1").await, ":0");
     });
 }
 
 #[test]
 fn retry_codes_are_sent_only_if_no_write_could_repeat() {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime.expect("a runtime needs nothing").block_on(with_seed(7, async {
         // It belongs to no cluster, so it refuses keys at once; but it can publish.
-        let node = node(Token::default()).await;
-        let settings = PortSettings { cluster: None, files: None, memory: &Memory::new(None) };
-        let port = Arc::new(Port::new(&node, Gate::new(Audit::default()).into(), 7501, settings));
-        let mut client = Client::connect(&port);
+        let node = start_node(ClusterToken::default()).await;
+        let settings = RedisPortSettings { cluster: None, files: None, memory: &ClientMemoryPools::new(None) };
+        let port = Arc::new(RedisPortState::new(&node, Authenticator::new(AuditLog::default()).into(), 7501, settings));
+        let mut client = RespTestClient::connect(&port);
         let codes = |replies: String| -> Vec<String> {
             let lines = replies.lines().filter(|line| line.starts_with('-'));
             lines.filter_map(|line| Some(line.split_once(' ')?.0.to_owned())).collect()
@@ -216,7 +205,7 @@ fn retry_codes_are_sent_only_if_no_write_could_repeat() {
             ("PUBLISH news 1\r\nGET a\r\n", &["-NOTAPPLIED"]),
             ("MULTI\r\nINCR b\r\nEXEC\r\n", &["-CLUSTERDOWN"]),
         ] {
-            assert_eq!(codes(client.exchange(pipeline).await), expected, "{pipeline}");
+            assert_eq!(codes(client.run_encoded(pipeline).await), expected, "{pipeline}");
         }
         // The rest of a pipeline is late, or has arrived in part.
         for (start, pause_ms, rest) in
@@ -224,7 +213,7 @@ fn retry_codes_are_sent_only_if_no_write_could_repeat() {
         {
             client.send(start).await;
             tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-            assert_eq!(codes(client.exchange(rest).await), ["-NOTAPPLIED"], "{start}");
+            assert_eq!(codes(client.run_encoded(rest).await), ["-NOTAPPLIED"], "{start}");
         }
     }));
 }

@@ -5,198 +5,199 @@ use super::*;
 const MS: Duration = Duration::from_millis(1);
 
 /// Connects a client that waits by the time this returns.
-async fn waiting(port: &Arc<Port>, command: &str) -> Client {
-    let mut client = Client::connect(port);
-    waits(port, &mut client, command).await;
+async fn connect_blocked(port: &Arc<RedisPortState>, command: &str) -> RespTestClient {
+    let mut client = RespTestClient::connect(port);
+    send_and_wait_until_blocked(port, &mut client, command).await;
     client
 }
 
-pub(super) async fn waits(port: &Arc<Port>, client: &mut Client, command: &str) {
-    let before = port.wait_queues.clients();
+pub(super) async fn send_and_wait_until_blocked(
+    port: &Arc<RedisPortState>,
+    client: &mut RespTestClient,
+    command: &str,
+) {
+    let before = port.wait_queues.blocked_count();
     client.send(format!("{command}\r\n")).await;
-    while port.wait_queues.clients() == before {
+    while port.wait_queues.blocked_count() == before {
         tokio::time::sleep(MS).await;
     }
 }
 
-/// Returns a list of these words as it is answered.
-fn list(words: &[&str]) -> Vec<u8> {
-    let words = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len()));
-    format!("*{}\r\n{}", words.len(), words.collect::<String>()).into_bytes()
+fn array_reply(args: &[&str]) -> Vec<u8> {
+    let args = args.iter().map(|arg| format!("${}\r\n{arg}\r\n", arg.len()));
+    format!("*{}\r\n{}", args.len(), args.collect::<String>()).into_bytes()
 }
 
 #[test]
-fn who_has_waited_longest_gets_the_first_item() {
+fn the_longest_blocked_client_gets_the_first_item() {
     with_port(6, async |port| {
-        let mut client = Client::connect(&port);
-        let mut first = waiting(&port, "BLPOP q 0").await;
-        let mut second = waiting(&port, "BRPOP {q}other q 0").await;
-        let mut third = waiting(&port, "BLMOVE q {q}r LEFT RIGHT 0").await;
-        let mut fourth = waiting(&port, "BLMPOP 0 2 {q}other q LEFT COUNT 5").await;
-        assert_eq!(client.ask("RPUSH q 1 2 3").await, ":3");
-        first.takes(&list(&["q", "1"])).await;
-        second.takes(&list(&["q", "3"])).await;
-        third.takes(b"$1\r\n2\r\n").await;
-        assert_eq!(client.ask("LRANGE {q}r 0 -1\r\nRPUSH {q}other 4 5").await, "*1 $1 2 :2");
-        fourth.takes(b"*2\r\n$8\r\n{q}other\r\n*2\r\n$1\r\n4\r\n$1\r\n5\r\n").await;
-        assert_eq!(client.ask("EXISTS q {q}other").await, ":0");
+        let mut client = RespTestClient::connect(&port);
+        let mut first = connect_blocked(&port, "BLPOP q 0").await;
+        let mut second = connect_blocked(&port, "BRPOP {q}other q 0").await;
+        let mut third = connect_blocked(&port, "BLMOVE q {q}r LEFT RIGHT 0").await;
+        let mut fourth = connect_blocked(&port, "BLMPOP 0 2 {q}other q LEFT COUNT 5").await;
+        assert_eq!(client.run_inline("RPUSH q 1 2 3").await, ":3");
+        first.expect_bytes(&array_reply(&["q", "1"])).await;
+        second.expect_bytes(&array_reply(&["q", "3"])).await;
+        third.expect_bytes(b"$1\r\n2\r\n").await;
+        assert_eq!(client.run_inline("LRANGE {q}r 0 -1\r\nRPUSH {q}other 4 5").await, "*1 $1 2 :2");
+        fourth.expect_bytes(b"*2\r\n$8\r\n{q}other\r\n*2\r\n$1\r\n4\r\n$1\r\n5\r\n").await;
+        assert_eq!(client.run_inline("EXISTS q {q}other").await, ":0");
         // One after another, too.
         let mut clients = Vec::new();
         for _ in 0..20 {
-            clients.push(waiting(&port, "BZPOPMIN z 0").await);
+            clients.push(connect_blocked(&port, "BZPOPMIN z 0").await);
         }
         for (n, waiting) in clients.iter_mut().enumerate() {
-            assert_eq!(client.ask(&format!("ZADD z 1.5 {n}")).await, ":1");
-            waiting.takes(&list(&["z", &n.to_string(), "1.5"])).await;
+            assert_eq!(client.run_inline(&format!("ZADD z 1.5 {n}")).await, ":1");
+            waiting.expect_bytes(&array_reply(&["z", &n.to_string(), "1.5"])).await;
         }
-        assert_eq!(port.wait_queues.clients(), 0);
+        assert_eq!(port.wait_queues.blocked_count(), 0);
     });
 }
 
 #[test]
-fn who_reads_a_stream_waits_for_new_entries() {
+fn blocking_xread_waits_for_new_entries() {
     /// Returns an entry of `s` as it is answered.
-    fn entry(id: &str) -> Vec<u8> {
-        let fields = String::from_utf8(list(&["f", "new"])).expect("text");
+    fn stream_entry_reply(id: &str) -> Vec<u8> {
+        let fields = String::from_utf8(array_reply(&["f", "new"])).expect("text");
         format!("*1\r\n*2\r\n$1\r\ns\r\n*1\r\n*2\r\n$3\r\n{id}\r\n{fields}").into_bytes()
     }
     with_port(6, async |port| {
-        let mut client = Client::connect(&port);
-        assert_eq!(client.ask("XADD s 1-0 f old\r\nXGROUP CREATE s g $").await, "$3 1-0 +OK");
-        let mut first = waiting(&port, "XREAD BLOCK 0 STREAMS s $").await;
-        let mut second = waiting(&port, "XREAD BLOCK 0 STREAMS {s}2 s 0 1-0").await;
-        let mut one = waiting(&port, "XREADGROUP GROUP g one BLOCK 0 STREAMS s >").await;
-        let mut two = waiting(&port, "XREADGROUP GROUP g two BLOCK 0 STREAMS s >").await;
-        assert_eq!(client.ask("XADD s 2-0 f new").await, "$3 2-0");
+        let mut client = RespTestClient::connect(&port);
+        assert_eq!(client.run_inline("XADD s 1-0 f old\r\nXGROUP CREATE s g $").await, "$3 1-0 +OK");
+        let mut first = connect_blocked(&port, "XREAD BLOCK 0 STREAMS s $").await;
+        let mut second = connect_blocked(&port, "XREAD BLOCK 0 STREAMS {s}2 s 0 1-0").await;
+        let mut one = connect_blocked(&port, "XREADGROUP GROUP g one BLOCK 0 STREAMS s >").await;
+        let mut two = connect_blocked(&port, "XREADGROUP GROUP g two BLOCK 0 STREAMS s >").await;
+        assert_eq!(client.run_inline("XADD s 2-0 f new").await, "$3 2-0");
         // A plain read reaches all clients; in a group each entry goes to one.
         for client in [&mut first, &mut second, &mut one] {
-            client.takes(&entry("2-0")).await;
+            client.expect_bytes(&stream_entry_reply("2-0")).await;
         }
-        assert_eq!(client.ask("XADD s 3-0 f new").await, "$3 3-0");
-        two.takes(&entry("3-0")).await;
-        waits(&port, &mut one, "XREADGROUP GROUP g one BLOCK 0 STREAMS s >").await;
-        assert_eq!(client.ask("XGROUP DESTROY s g").await, ":1");
+        assert_eq!(client.run_inline("XADD s 3-0 f new").await, "$3 3-0");
+        two.expect_bytes(&stream_entry_reply("3-0")).await;
+        send_and_wait_until_blocked(&port, &mut one, "XREADGROUP GROUP g one BLOCK 0 STREAMS s >").await;
+        assert_eq!(client.run_inline("XGROUP DESTROY s g").await, ":1");
         let why = "No such key 's' or consumer group 'g' in XREADGROUP with GROUP option";
-        one.takes(format!("-NOGROUP {why}\r\n").as_bytes()).await;
-        assert_eq!(client.ask("XREAD BLOCK 250 STREAMS s $").await, "*-1");
-        assert_eq!(port.wait_queues.clients(), 0);
+        one.expect_bytes(format!("-NOGROUP {why}\r\n").as_bytes()).await;
+        assert_eq!(client.run_inline("XREAD BLOCK 250 STREAMS s $").await, "*-1");
+        assert_eq!(port.wait_queues.blocked_count(), 0);
     });
 }
 
 #[test]
 fn a_reader_waits_for_all_streams_though_one_is_large() {
     with_port(1, async |port| {
-        let mut client = Client::connect(&port);
+        let mut client = RespTestClient::connect(&port);
         let add = "EVAL \"return redis.call('xadd', 'large', '1-0', 'f', ('v'):rep(200000))\" 0";
-        assert_eq!(client.ask(add).await, "$3 1-0");
-        let mut reader = waiting(&port, "XREAD BLOCK 9000 STREAMS large s $ $").await;
-        assert_eq!(client.ask("XADD s 2-0 f new").await, "$3 2-0");
-        reader.takes(b"*1\r\n*2\r\n$1\r\ns\r\n").await;
+        assert_eq!(client.run_inline(add).await, "$3 1-0");
+        let mut reader = connect_blocked(&port, "XREAD BLOCK 9000 STREAMS large s $ $").await;
+        assert_eq!(client.run_inline("XADD s 2-0 f new").await, "$3 2-0");
+        reader.expect_bytes(b"*1\r\n*2\r\n$1\r\ns\r\n").await;
     });
 }
 
 #[test]
 fn a_consumer_stops_waiting_when_its_stream_is_replaced() {
     with_port(1, async |port| {
-        let mut client = Client::connect(&port);
-        assert_eq!(client.ask("XGROUP CREATE s g $ MKSTREAM").await, "+OK");
-        let mut consumer = waiting(&port, "XREADGROUP GROUP g c BLOCK 9000 STREAMS s >").await;
-        assert_eq!(client.ask("SET s text").await, "+OK");
-        consumer.takes(format!("-{}\r\n", steadfast_state::failure::WRONG_TYPE).as_bytes()).await;
+        let mut client = RespTestClient::connect(&port);
+        assert_eq!(client.run_inline("XGROUP CREATE s g $ MKSTREAM").await, "+OK");
+        let mut consumer = connect_blocked(&port, "XREADGROUP GROUP g c BLOCK 9000 STREAMS s >").await;
+        assert_eq!(client.run_inline("SET s text").await, "+OK");
+        consumer.expect_bytes(format!("-{}\r\n", steadfast_state::failure::WRONG_TYPE).as_bytes()).await;
     });
 }
 
 #[test]
-fn a_missing_array_is_not_a_missing_string() {
+fn null_array_and_null_string_are_distinct() {
     with_port(1, async |port| {
         let commands = "LPOP q\r\nLPOP q 1\r\nZMPOP 1 q MIN\r\nXREAD STREAMS q 0";
-        assert_eq!(Client::connect(&port).ask(commands).await, "$-1 *-1 *-1 *-1");
+        assert_eq!(RespTestClient::connect(&port).run_inline(commands).await, "$-1 *-1 *-1 *-1");
     });
 }
 
 #[test]
-fn a_wait_ends_in_time_and_not_before() {
+fn a_blocking_pop_times_out_at_its_deadline() {
     with_port(6, async |port| {
-        let mut client = Client::connect(&port);
+        let mut client = RespTestClient::connect(&port);
         for (command, ms) in [("BLPOP q 0.25", 250), ("BZMPOP 3 2 q {q}2 MIN", 3_000)] {
             let started = Instant::now();
             client.send(format!("{command}\r\n")).await;
-            client.takes(b"*-1\r\n").await;
+            client.expect_bytes(b"*-1\r\n").await;
             let took = started.elapsed();
             assert!((ms * MS..(ms + 100) * MS).contains(&took), "{command}: {took:?}");
         }
         // Longer than any timeout of a connection or a request.
-        let mut patient = waiting(&port, "BRPOPLPUSH q {q}2 0").await;
+        let mut patient = connect_blocked(&port, "BRPOPLPUSH q {q}2 0").await;
         tokio::time::sleep(Duration::from_secs(65)).await;
-        assert_eq!(client.ask("LPUSH q 1").await, ":1");
-        patient.takes(b"$1\r\n1\r\n").await;
+        assert_eq!(client.run_inline("LPUSH q 1").await, ":1");
+        patient.expect_bytes(b"$1\r\n1\r\n").await;
     });
 }
 
 #[test]
-fn who_has_gone_takes_nothing() {
+fn a_disconnected_client_pops_nothing() {
     with_port(6, async |port| {
-        let mut client = Client::connect(&port);
-        let [first, second] =
-            [waiting(&port, "BLPOP q 0").await, waiting(&port, "BLPOP q 0").await];
-        let mut third = waiting(&port, "BLPOP {q}2 q 0").await;
+        let mut client = RespTestClient::connect(&port);
+        let [first, second] = [connect_blocked(&port, "BLPOP q 0").await, connect_blocked(&port, "BLPOP q 0").await];
+        let mut third = connect_blocked(&port, "BLPOP {q}2 q 0").await;
         drop(first);
         // It is noticed only when its turn comes.
-        let pushed = client.ask("RPUSH q 1");
+        let pushed = client.run_inline("RPUSH q 1");
         drop(second);
         assert_eq!(pushed.await, ":1");
-        third.takes(&list(&["q", "1"])).await;
-        assert_eq!(client.ask("RPUSH q 2\r\nLLEN q").await, ":1 :1");
-        assert_eq!(port.wait_queues.clients(), 0);
+        third.expect_bytes(&array_reply(&["q", "1"])).await;
+        assert_eq!(client.run_inline("RPUSH q 2\r\nLLEN q").await, ":1 :1");
+        assert_eq!(port.wait_queues.blocked_count(), 0);
     });
 }
 
 #[test]
-fn who_does_not_read_holds_up_nobody_behind_him() {
+fn a_client_that_does_not_read_blocks_no_later_waiter() {
     with_port(6, async |port| {
-        let mut client = Client::connect(&port);
-        let _deaf = waiting(&port, "HELLO 3\r\nSUBSCRIBE news\r\nBLPOP q 0").await;
-        let mut second = waiting(&port, "BLPOP q 0").await;
+        let mut client = RespTestClient::connect(&port);
+        let _deaf = connect_blocked(&port, "HELLO 3\r\nSUBSCRIBE news\r\nBLPOP q 0").await;
+        let mut second = connect_blocked(&port, "BLPOP q 0").await;
         let publish = format!("PUBLISH news {}", "x".repeat(PIPE_BYTES / 2));
         for _ in 0..4 {
-            assert_eq!(client.ask(&publish).await, ":1");
+            assert_eq!(client.run_inline(&publish).await, ":1");
         }
         let pushed = Instant::now();
-        assert_eq!(client.ask("RPUSH q 1 2").await, ":2");
-        second.takes(&list(&["q", "1"])).await;
+        assert_eq!(client.run_inline("RPUSH q 1 2").await, ":2");
+        second.expect_bytes(&array_reply(&["q", "1"])).await;
         assert!(pushed.elapsed() < 500 * MS, "{:?}", pushed.elapsed());
     });
 }
 
 #[test]
-fn what_comes_behind_a_wait_waits_and_what_was_before_does_not() {
+fn a_blocking_command_delays_only_later_pipelined_commands() {
     with_port(6, async |port| {
-        let mut client = Client::connect(&port);
-        let mut waits = waiting(&port, "INCR n\r\nBLPOP q 0\r\nINCR n").await;
-        waits.takes(b":1\r\n").await;
+        let mut client = RespTestClient::connect(&port);
+        let mut waits = connect_blocked(&port, "INCR n\r\nBLPOP q 0\r\nINCR n").await;
+        waits.expect_bytes(b":1\r\n").await;
         waits.send("GET n\r\n").await;
-        assert_eq!(client.ask("GET n\r\nRPUSH q a").await, "$1 1 :1");
-        waits.takes(&[&list(&["q", "a"])[..], b":2\r\n$1\r\n2\r\n"].concat()).await;
+        assert_eq!(client.run_inline("GET n\r\nRPUSH q a").await, "$1 1 :1");
+        waits.expect_bytes(&[&array_reply(&["q", "a"])[..], b":2\r\n$1\r\n2\r\n"].concat()).await;
         // Nothing blocks in a transaction.
-        let answers = client
-            .ask("MULTI\r\nBLPOP q 0\r\nRPUSH q b\r\nBLPOP q 0\r\nBRPOPLPUSH q q 0\r\nEXEC")
-            .await;
-        assert!(answers.ends_with("*4 $-1 :1 *2 $1 q $1 b $-1"), "{answers}");
+        let replies =
+            client.run_inline("MULTI\r\nBLPOP q 0\r\nRPUSH q b\r\nBLPOP q 0\r\nBRPOPLPUSH q q 0\r\nEXEC").await;
+        assert!(replies.ends_with("*4 $-1 :1 *2 $1 q $1 b $-1"), "{replies}");
     });
 }
 
 #[test]
-fn only_what_fits_is_taken() {
+fn a_blocking_pop_takes_only_from_keys_of_its_type() {
     with_port(6, async |port| {
-        let mut client = Client::connect(&port);
+        let mut client = RespTestClient::connect(&port);
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
-        assert_eq!(client.ask("SET {q}s 1\r\nBLPOP q {q}s 0").await, format!("+OK {wrong}"));
-        let mut waits = waiting(&port, "BLPOP q {q}2 0").await;
+        assert_eq!(client.run_inline("SET {q}s 1\r\nBLPOP q {q}s 0").await, format!("+OK {wrong}"));
+        let mut waits = connect_blocked(&port, "BLPOP q {q}2 0").await;
         // A key whose type has changed is not an item, and causes no error.
-        assert_eq!(client.ask("SET q x\r\nRPUSH {q}2 a").await, "+OK :1");
-        waits.takes(&list(&["{q}2", "a"])).await;
+        assert_eq!(client.run_inline("SET q x\r\nRPUSH {q}2 a").await, "+OK :1");
+        waits.expect_bytes(&array_reply(&["{q}2", "a"])).await;
         let refused = client
-            .ask("BLPOP a\r\nBLPOP a x\r\nBLPOP a -1\r\nBLPOP a 1e30\r\nBLMPOP x 0 a LEFT\r\nBLPOP a b 0")
+            .run_inline("BLPOP a\r\nBLPOP a x\r\nBLPOP a -1\r\nBLPOP a 1e30\r\nBLMPOP x 0 a LEFT\r\nBLPOP a b 0")
             .await;
         let expected = "-ERR wrong number of arguments for 'blpop' command \
                         -ERR timeout is not a float or out of range -ERR timeout is negative \
@@ -207,61 +208,61 @@ fn only_what_fits_is_taken() {
 }
 
 #[test]
-fn a_wait_can_be_ended_by_others() {
+fn a_blocked_client_can_be_unblocked_by_another() {
     with_port(6, async |port| {
-        let [mut client, mut waits_] = [Client::connect(&port), Client::connect(&port)];
-        let id = waits_.ask("CLIENT ID").await.split_off(1);
-        assert_eq!(client.ask(&format!("CLIENT UNBLOCK {id}")).await, ":0", "it does not wait");
-        waits(&port, &mut waits_, "BLPOP q 0").await;
-        let listed = client.ask(&format!("CLIENT LIST ID {id}\r\nINFO clients")).await;
+        let [mut client, mut waits_] = [RespTestClient::connect(&port), RespTestClient::connect(&port)];
+        let id = waits_.run_inline("CLIENT ID").await.split_off(1);
+        assert_eq!(client.run_inline(&format!("CLIENT UNBLOCK {id}")).await, ":0", "it does not wait");
+        send_and_wait_until_blocked(&port, &mut waits_, "BLPOP q 0").await;
+        let listed = client.run_inline(&format!("CLIENT LIST ID {id}\r\nINFO clients")).await;
         assert!(listed.contains(" flags=b ") && listed.contains(" cmd=blpop "), "{listed}");
         assert!(listed.contains(" blocked_clients:1"), "{listed}");
-        assert_eq!(client.ask(&format!("CLIENT UNBLOCK {id} ERROR")).await, ":1");
-        waits_.takes(b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n").await;
-        waits(&port, &mut waits_, "BLPOP q 0").await;
-        assert_eq!(client.ask(&format!("CLIENT UNBLOCK {id}")).await, ":1");
-        waits_.takes(b"*-1\r\n").await;
+        assert_eq!(client.run_inline(&format!("CLIENT UNBLOCK {id} ERROR")).await, ":1");
+        waits_.expect_bytes(b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n").await;
+        send_and_wait_until_blocked(&port, &mut waits_, "BLPOP q 0").await;
+        assert_eq!(client.run_inline(&format!("CLIENT UNBLOCK {id}")).await, ":1");
+        waits_.expect_bytes(b"*-1\r\n").await;
         // A node that stops, or somebody who ends the connection.
-        waits(&port, &mut waits_, "BLPOP q 0").await;
-        assert_eq!(client.ask(&format!("CLIENT KILL ID {id}")).await, ":1");
-        assert_eq!(waits_.rest().await, "");
-        let mut waits_ = waiting(&port, "BLPOP q 0").await;
-        port.clients.dismiss();
-        assert_eq!(waits_.rest().await, "");
-        assert_eq!(port.wait_queues.clients(), 0);
+        send_and_wait_until_blocked(&port, &mut waits_, "BLPOP q 0").await;
+        assert_eq!(client.run_inline(&format!("CLIENT KILL ID {id}")).await, ":1");
+        assert_eq!(waits_.read_to_end().await, "");
+        let mut waits_ = connect_blocked(&port, "BLPOP q 0").await;
+        port.clients.close_all_gracefully();
+        assert_eq!(waits_.read_to_end().await, "");
+        assert_eq!(port.wait_queues.blocked_count(), 0);
     });
 }
 
 /// A thousand who all try at once would fill the log with pops that find nothing.
 #[test]
-fn a_push_wakes_as_many_as_there_are_items() {
+fn a_push_wakes_one_client_per_item() {
     with_port(6, async |port| {
-        let mut client = Client::connect(&port);
+        let mut client = RespTestClient::connect(&port);
         let mut clients = Vec::new();
         for _ in 0..1_000 {
-            clients.push(waiting(&port, "BLPOP q 0").await);
+            clients.push(connect_blocked(&port, "BLPOP q 0").await);
         }
         let tried = port.wait_queues.turns_given();
-        assert_eq!(client.ask("RPUSH q 0 1 2").await, ":3");
+        assert_eq!(client.run_inline("RPUSH q 0 1 2").await, ":3");
         for (n, waiting) in clients.iter_mut().take(3).enumerate() {
-            waiting.takes(&list(&["q", &n.to_string()])).await;
+            waiting.expect_bytes(&array_reply(&["q", &n.to_string()])).await;
         }
         assert_eq!(port.wait_queues.turns_given() - tried, 3);
         let items: Vec<_> = (3..1_000).map(|n| n.to_string()).collect();
-        assert_eq!(client.ask(&format!("RPUSH q {}", items.join(" "))).await, ":997");
+        assert_eq!(client.run_inline(&format!("RPUSH q {}", items.join(" "))).await, ":997");
         for (item, waiting) in items.iter().zip(&mut clients[3..]) {
-            waiting.takes(&list(&["q", item])).await;
+            waiting.expect_bytes(&array_reply(&["q", item])).await;
         }
-        assert_eq!(client.ask("LLEN q").await, ":0");
+        assert_eq!(client.run_inline("LLEN q").await, ":0");
     });
 }
 
 #[test]
-fn clients_with_many_keys_join_and_leave_in_steps() {
+fn clients_with_many_keys_join_and_leave_wait_queues_in_steps() {
     with_port(1, async |port| {
         let mut clients = Vec::new();
         for n in 0..4 {
-            let mut client = Client::connect(&port);
+            let mut client = RespTestClient::connect(&port);
             let keys: String = (0..1_000).map(|key| format!(" q{n}.{key}")).collect();
             client.send(format!("BLPOP{keys} 0\r\n")).await;
             clients.push(client);
@@ -272,8 +273,8 @@ fn clients_with_many_keys_join_and_leave_in_steps() {
             for wanted in [4_000, 0] {
                 for _ in 0..2_000 {
                     tokio::time::advance(Duration::from_micros(100)).await;
-                    step_max = port.wait_queues.queues().abs_diff(queues).max(step_max);
-                    queues = port.wait_queues.queues();
+                    step_max = port.wait_queues.queue_count().abs_diff(queues).max(step_max);
+                    queues = port.wait_queues.queue_count();
                 }
                 assert_eq!(queues, wanted);
                 clients.clear();

@@ -1,6 +1,6 @@
 //! Scripts as libraries send them: the text once, then its hash.
 
-use super::{Client, with_port};
+use super::{RespTestClient, with_port};
 
 /// Renews a lock, if it is still the client's, as libraries do.
 const EXTEND: &str = "local token = redis.call('get', KEYS[1]) \
@@ -11,35 +11,31 @@ const EXTEND: &str = "local token = redis.call('get', KEYS[1]) \
 #[test]
 fn a_script_is_sent_once_and_then_called_by_its_hash() {
     with_port(6, async |port| {
-        let mut client = Client::connect(&port);
-        let loaded = client.ask(&format!("SCRIPT LOAD \"{EXTEND}\"")).await;
+        let mut client = RespTestClient::connect(&port);
+        let loaded = client.run_inline(&format!("SCRIPT LOAD \"{EXTEND}\"")).await;
         let hash = loaded.strip_prefix("$40 ").expect("a hash");
         let calls = format!(
             "SET lock me PX 10000 NX\r\nEVALSHA {hash} 1 lock you 90000\r\nEVALSHA {hash} 1 lock me 90000\r\nTTL lock"
         );
-        assert_eq!(client.ask(&calls).await, "+OK :0 :1 :100");
+        assert_eq!(client.run_inline(&calls).await, "+OK :0 :1 :100");
 
         // What came before it in a pipeline is known, and so is a text that was run.
         let text = "return redis.call('incr', KEYS[1])";
-        let hash = steadfast_lua::sha1(text.as_bytes());
-        let pipeline =
-            format!("SCRIPT EXISTS {hash}\r\nEVAL \"{text}\" 1 n\r\nEVALSHA {hash} 1 n\r\nGET n");
-        assert_eq!(client.ask(&pipeline).await, "*1 :0 :1 :2 $1 2");
+        let hash = steadfast_lua::sha1_hex(text.as_bytes());
+        let pipeline = format!("SCRIPT EXISTS {hash}\r\nEVAL \"{text}\" 1 n\r\nEVALSHA {hash} 1 n\r\nGET n");
+        assert_eq!(client.run_inline(&pipeline).await, "*1 :0 :1 :2 $1 2");
 
         // In a transaction each answers for itself, and the others stand.
         let unknown = "0".repeat(40);
-        let pipeline = format!(
-            "MULTI\r\nINCR n\r\nEVALSHA {unknown} 1 n\r\nEVALSHA {hash} 1 n\r\nGET n\r\nEXEC"
-        );
+        let pipeline = format!("MULTI\r\nINCR n\r\nEVALSHA {unknown} 1 n\r\nEVALSHA {hash} 1 n\r\nGET n\r\nEXEC");
         let answers = "+OK +QUEUED +QUEUED +QUEUED +QUEUED *4 :3 \
                        -NOSCRIPT No matching script. Please use EVAL. :4 $1 4";
-        assert_eq!(client.ask(&pipeline).await, answers);
+        assert_eq!(client.run_inline(&pipeline).await, answers);
 
-        let answers = client.ask("SCRIPT FLUSH\r\nEVAL \"return redis.call('set', 'other', 1)\" 1 n\r\nEVAL \"return 7\" 0").await;
-        assert!(
-            answers.starts_with("+OK -ERR Script attempted to access a key in another slot"),
-            "{answers}"
-        );
+        let answers = client
+            .run_inline("SCRIPT FLUSH\r\nEVAL \"return redis.call('set', 'other', 1)\" 1 n\r\nEVAL \"return 7\" 0")
+            .await;
+        assert!(answers.starts_with("+OK -ERR Script attempted to access a key in another slot"), "{answers}");
         assert!(answers.ends_with(" :7"), "{answers}");
     });
 }
@@ -51,9 +47,9 @@ fn functions_are_loaded_called_and_deleted() {
         redis.register_function('add', add)\\n\
         redis.register_function{function_name='peek', callback=add, flags={'no-writes'}} -- last\"";
     with_port(3, async |port| {
-        let mut client = Client::connect(&port);
+        let mut client = RespTestClient::connect(&port);
         let load = |code: &str| format!("FUNCTION LOAD \"#!lua name=other\\n{code}\"");
-        for (command, answer) in [
+        for (command, reply) in [
             (&*format!("FUNCTION LOAD {LIBRARY}"), "$8 counters"),
             (&format!("FUNCTION LOAD {LIBRARY}"), "-ERR Library 'counters' already exists"),
             (&format!("FUNCTION LOAD REPLACE {LIBRARY}"), "$8 counters"),
@@ -64,22 +60,16 @@ fn functions_are_loaded_called_and_deleted() {
             ("FCALL_RO add 1 n 1", "-ERR Can not execute a script with write flag"),
             ("FCALL \"return 1\" 0", "-ERR Function not found"),
             ("EVAL \"return type(redis.register_function)\" 0", "$3 nil"),
-            (
-                "FUNCTION LIST LIBRARYNAME c*",
-                "$4 peek $11 description $-1 $5 flags *1 $9 no-writes",
-            ),
+            ("FUNCTION LIST LIBRARYNAME c*", "$4 peek $11 description $-1 $5 flags *1 $9 no-writes"),
             ("FUNCTION LOAD \"return 1\"", "-ERR Missing library metadata"),
             (&load("return 1"), "-ERR No functions registered"),
             (&load("redis.register_function('add', type)"), "-ERR Function add already exists"),
             (&load("redis.register_function([[a'b]], type)"), "-ERR Function names can only"),
             (&load("redis.call('GET', 'n')"), "-NOPERM"),
-            (
-                "FUNCTION DELETE counters\r\nFCALL add 1 n 1\r\nGET n",
-                "+OK -ERR Function not found $1 7",
-            ),
+            ("FUNCTION DELETE counters\r\nFCALL add 1 n 1\r\nGET n", "+OK -ERR Function not found $1 7"),
         ] {
-            let found = client.ask(command).await;
-            assert!(found.contains(answer), "{command}: {found}");
+            let found = client.run_inline(command).await;
+            assert!(found.contains(reply), "{command}: {found}");
         }
     });
 }
@@ -87,15 +77,15 @@ fn functions_are_loaded_called_and_deleted() {
 #[test]
 fn slow_scripts_take_effect_once_and_endless_ones_never() {
     with_port(1, async |port| {
-        let mut client = Client::connect(&port);
+        let mut client = RespTestClient::connect(&port);
         // Each ends by the count of its rounds: from a brief run or less to far more than that.
         for (count, rounds) in (1..).zip([1, 100_000, 400_000, 1_600_000]) {
             let script = format!("redis.call('incr', 'n') for _ = 1, {rounds} do end return 1");
-            let replies = client.ask(&format!("INCR m\r\nEVAL \"{script}\" 1 n\r\nMGET m n")).await;
+            let replies = client.run_inline(&format!("INCR m\r\nEVAL \"{script}\" 1 n\r\nMGET m n")).await;
             assert_eq!(replies, format!(":{count} :1 *2 $1 {count} $1 {count}"));
         }
         let endless = "EVAL \"redis.call('incr', 'n') while true do end\" 1 n";
-        let replies = client.ask(&format!("INCR n\r\n{endless}\r\nINCR n")).await;
+        let replies = client.run_inline(&format!("INCR n\r\n{endless}\r\nINCR n")).await;
         let ended = "-ERR the script ran for more than 500 ms and was ended; nothing was changed";
         assert_eq!(replies, format!(":5 {ended} :6"));
     });

@@ -5,84 +5,79 @@ use super::*;
 #[test]
 fn exec_does_not_run_after_a_failed_watch() {
     with_port(1, async |port| {
-        let mut client = Client::connect(&port);
+        let mut client = RespTestClient::connect(&port);
         let many: Vec<_> = (0..=1_000).map(|n| format!("k{n}")).collect();
         for keys in [vec!["k".repeat(2_000)], vec!["k".repeat(2 << 20)], many] {
-            let watch = encode(&[vec!["WATCH".to_owned()], keys].concat());
-            assert!(client.exchange(&watch).await.starts_with("-ERR"));
-            let replies = client.ask("WATCH k1\r\nMULTI\r\nINCR a\r\nEXEC\r\nGET a").await;
+            let watch = encode_command(&[vec!["WATCH".to_owned()], keys].concat());
+            assert!(client.run_encoded(&watch).await.starts_with("-ERR"));
+            let replies = client.run_inline("WATCH k1\r\nMULTI\r\nINCR a\r\nEXEC\r\nGET a").await;
             assert!(replies.contains("-EXECABORT") && replies.ends_with("$-1"), "{replies}");
         }
-        let replies = client.ask("WATCH ''\r\nUNWATCH\r\nMULTI\r\nINCR a\r\nUNWATCH\r\nEXEC").await;
+        let replies = client.run_inline("WATCH ''\r\nUNWATCH\r\nMULTI\r\nINCR a\r\nUNWATCH\r\nEXEC").await;
         assert!(replies.ends_with("*2 :1 +OK"), "{replies}");
     });
 }
 
 #[test]
-fn each_key_is_watched_from_its_own_watch_on() {
+fn each_key_is_watched_from_its_own_watch_command_on() {
     with_port(1, async |port| {
-        let mut client = Client::connect(&port);
+        let mut client = RespTestClient::connect(&port);
         let watch = "WATCH a\r\nSET b 1\r\nDEL b\r\nWATCH b";
-        let replies = client.ask(&format!("{watch}\r\nMULTI\r\nINCR a\r\nEXEC")).await;
+        let replies = client.run_inline(&format!("{watch}\r\nMULTI\r\nINCR a\r\nEXEC")).await;
         assert!(replies.ends_with("*1 :1"), "{replies}");
     });
 }
 
 #[test]
-fn a_deletion_too_long_to_be_atomic_still_runs() {
+fn a_del_too_large_for_one_entry_still_runs() {
     with_port(1, async |port| {
-        let mut client = Client::connect(&port);
+        let mut client = RespTestClient::connect(&port);
         let keys: Vec<_> = (0..17_000).map(|n| format!("{{t}}{n:0130}")).collect();
-        client.ask(&format!("MSET {} 1 {} 1", keys[0], keys[16_999])).await;
-        let command = |name: &str| encode(&[vec![name.to_owned()], keys.clone()].concat());
-        assert!(client.exchange(&command("MGET")).await.starts_with("-ERR the command has"));
-        assert!(client.exchange(&command("DEL")).await.starts_with(":2"));
+        client.run_inline(&format!("MSET {} 1 {} 1", keys[0], keys[16_999])).await;
+        let command = |name: &str| encode_command(&[vec![name.to_owned()], keys.clone()].concat());
+        assert!(client.run_encoded(&command("MGET")).await.starts_with("-ERR the command has"));
+        assert!(client.run_encoded(&command("DEL")).await.starts_with(":2"));
     });
 }
 
 #[test]
-fn a_limit_undoes_the_whole_transaction() {
+fn exceeding_a_limit_rolls_back_the_transaction() {
     with_port(1, async |port| {
-        let mut client = Client::connect(&port);
-        client.exchange(&encode(&["RPUSH", "list", &"v".repeat(1 << 20)]).repeat(5)).await;
+        let mut client = RespTestClient::connect(&port);
+        client.run_encoded(&encode_command(&["RPUSH", "list", &"v".repeat(1 << 20)]).repeat(5)).await;
         for over_limit in ["LRANGE list 0 -1", &format!("PUBLISH {} news", "c".repeat(2_000))] {
-            let replies = client
-                .ask(&format!("MULTI\r\n{over_limit}\r\nDEL list\r\nEXEC\r\nLLEN list"))
-                .await;
+            let replies = client.run_inline(&format!("MULTI\r\n{over_limit}\r\nDEL list\r\nEXEC\r\nLLEN list")).await;
             assert!(replies.contains("-EXECABORT") && replies.ends_with(":5"), "{replies}");
         }
     });
 }
 
 #[test]
-fn a_command_that_no_transaction_takes_is_told_so() {
+fn commands_not_allowed_in_multi_get_an_explanation() {
     with_port(1, async |port| {
-        let mut client = Client::connect(&port);
+        let mut client = RespTestClient::connect(&port);
         for command in ["FLUSHDB", "FLUSHALL SYNC", "SCAN 0", "KEYS *", "RANDOMKEY"] {
-            let replies = client.ask(&format!("MULTI\r\n{command}\r\nEXEC")).await;
+            let replies = client.run_inline(&format!("MULTI\r\n{command}\r\nEXEC")).await;
             assert!(replies.contains("send it without MULTI -EXECABORT"), "{replies}");
         }
     });
 }
 
 #[test]
-fn a_transaction_calls_a_function_as_of_exec() {
+fn fcall_in_a_transaction_uses_the_code_as_of_exec() {
     with_port(1, async |port| {
-        let [mut client, mut other] = [Client::connect(&port), Client::connect(&port)];
+        let [mut client, mut other] = [RespTestClient::connect(&port), RespTestClient::connect(&port)];
         let load = |n: u32| {
-            let code = format!(
-                "#!lua name=lib\nredis.register_function('f', function(_, args) return {n} + args[1] end)"
-            );
-            encode(&["FUNCTION", "LOAD", "REPLACE", &code])
+            let code =
+                format!("#!lua name=lib\nredis.register_function('f', function(_, args) return {n} + args[1] end)");
+            encode_command(&["FUNCTION", "LOAD", "REPLACE", &code])
         };
-        assert_eq!(other.exchange(&load(10)).await, "$3\r\nlib\r\n");
-        for (change, reply) in
-            [(load(20), "*2 :1 :25"), (encode(&["FUNCTION", "FLUSH"]), "-EXECABORT")]
-        {
+        assert_eq!(other.run_encoded(&load(10)).await, "$3\r\nlib\r\n");
+        for (change, reply) in [(load(20), "*2 :1 :25"), (encode_command(&["FUNCTION", "FLUSH"]), "-EXECABORT")] {
             client.send("MULTI\r\nINCR n\r\nFCALL f 1 n 5\r\n").await;
-            client.takes(b"+OK\r\n+QUEUED\r\n+QUEUED\r\n").await;
-            other.exchange(&change).await;
-            let replies = client.ask("EXEC\r\nGET n").await;
+            client.expect_bytes(b"+OK\r\n+QUEUED\r\n+QUEUED\r\n").await;
+            other.run_encoded(&change).await;
+            let replies = client.run_inline("EXEC\r\nGET n").await;
             assert!(replies.starts_with(reply) && replies.ends_with("$1 1"), "{replies}");
         }
     });

@@ -10,22 +10,22 @@ const FOLDER_ENV: &str = "STEADFAST_TEST_RELEASED";
 
 /// A released commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Release {
+pub(super) struct PastRelease {
     pub(super) version: &'static str,
     commit: &'static str,
 }
 
-pub(super) const V0_1: Release = Release { version: "0.1.0", commit: "45b3849" };
-pub(super) const V0_2: Release = Release { version: "0.2.0", commit: "d2ea9de" };
+pub(super) const V0_1: PastRelease = PastRelease { version: "0.1.0", commit: "45b3849" };
+pub(super) const V0_2: PastRelease = PastRelease { version: "0.2.0", commit: "d2ea9de" };
 
-impl Release {
+impl PastRelease {
     /// Returns whether it has more than strings over HTTP: the Redis port, users and namespaces.
     pub(super) fn has_redis(self) -> bool {
         self != V0_1
     }
 
     /// Returns the path of its program, which is unpacked or built the first time.
-    pub(super) fn program(self) -> PathBuf {
+    pub(super) fn binary_path(self) -> PathBuf {
         let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("released");
         fs::create_dir_all(&cache).expect("a directory in target");
         let lock = File::create(cache.join("lock")).expect("a file in target");
@@ -34,15 +34,15 @@ impl Release {
         if !program.exists() {
             let partial = cache.join("partial");
             match std::env::var_os(FOLDER_ENV) {
-                Some(folder) => self.unpack(Path::new(&folder), &partial),
-                None => self.build(&cache, &partial),
+                Some(folder) => self.unpack_binary(Path::new(&folder), &partial),
+                None => self.build_binary(&cache, &partial),
             }
             fs::rename(partial, &program).expect("it was just written");
         }
         program
     }
 
-    fn unpack(self, folder: &Path, to: &Path) {
+    fn unpack_binary(self, folder: &Path, to: &Path) {
         let files = fs::read_dir(folder);
         let files = files.unwrap_or_else(|error| panic!("{FOLDER_ENV}={folder:?}: {error}"));
         let mut names = files.filter_map(|file| file.ok()?.file_name().into_string().ok());
@@ -51,29 +51,28 @@ impl Release {
         // Written by a child: a program cannot run while a fork of this process has it open for writing.
         let copy = if name.ends_with(".xz") { "xz -dc" } else { "cat" };
         let script = format!("{copy} \"$0\" >\"$1\"");
-        run(Command::new("sh").args(["-c", &script]).arg(folder.join(name)).arg(to));
+        run_checked(Command::new("sh").args(["-c", &script]).arg(folder.join(name)).arg(to));
         fs::set_permissions(to, Permissions::from_mode(0o755)).expect("it was just written");
     }
 
-    fn build(self, cache: &Path, to: &Path) {
+    fn build_binary(self, cache: &Path, to: &Path) {
         let source = tempfile::tempdir().expect("a temporary directory");
         let packed = source.path().join("source.tar");
         let mut git = Command::new("git");
         git.current_dir(env!("CARGO_MANIFEST_DIR"));
-        run(git.args(["archive", self.commit, "--output"]).arg(&packed));
+        run_checked(git.args(["archive", self.commit, "--output"]).arg(&packed));
         // With fresh times, or cargo would take the files for those of the release that it built last.
-        run(Command::new("tar").args(["--touch", "-xf"]).arg(&packed).current_dir(&source));
+        run_checked(Command::new("tar").args(["--touch", "-xf"]).arg(&packed).current_dir(&source));
         let target = cache.join("target");
         let mut cargo = Command::new(env!("CARGO"));
         cargo.args(["build", "--locked", "--bin", "steadfast", "--target-dir"]).arg(&target);
-        run(cargo.current_dir(&source));
-        run(Command::new("cp").arg(target.join("debug/steadfast")).arg(to));
+        run_checked(cargo.current_dir(&source));
+        run_checked(Command::new("cp").arg(target.join("debug/steadfast")).arg(to));
     }
 }
 
-/// Runs a command, which must succeed.
 #[track_caller]
-pub(super) fn run(command: &mut Command) {
+pub(super) fn run_checked(command: &mut Command) {
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command:?}: {}\n{said}", output.status);

@@ -11,17 +11,17 @@ use std::process::Command;
 use redis_protocol::resp2::types::OwnedFrame;
 use serde_json::Value;
 
-use super::releases::run;
-use crate::http::{Answer, Client};
-use crate::process::{Process, free};
-use crate::redis::Redis;
+use super::releases::run_checked;
+use crate::http::{TestHttpClient, TestHttpResponse};
+use crate::process::{NodeProcess, free_address};
+use crate::redis::RedisTextClient;
 
 /// The token of these clusters. It is part of the recorded data, and protects nothing else.
 const TOKEN: &str = "the-token-of-these-test-clusters";
 const REDIS_ENV: &str = "STEADFAST_REDIS";
 
 /// Gives a node what releases since 0.2 have: a token, a Redis port, and so little memory that it evicts.
-pub(super) fn equip(node: &mut Process, root: &Path) {
+pub(super) fn enable_0_2_features(node: &mut NodeProcess, root: &Path) {
     let file = root.join("token");
     fs::write(&file, TOKEN).expect("a temporary directory");
     fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).expect("it is there");
@@ -29,133 +29,126 @@ pub(super) fn equip(node: &mut Process, root: &Path) {
     node.environment.extend([
         ("STEADFAST_TOKEN_FILE", file),
         ("STEADFAST_MEMORY_MAX", "4MiB".into()),
-        (REDIS_ENV, free().to_string().into()),
+        (REDIS_ENV, free_address().to_string().into()),
     ]);
 }
 
 /// Connections to one node.
-pub(super) struct Session {
-    pub(super) http: Client,
-    redis: Option<Redis>,
+pub(super) struct CompatClient {
+    pub(super) http: TestHttpClient,
+    redis_client: Option<RedisTextClient>,
     program: PathBuf,
     environment: Vec<(&'static str, PathBuf)>,
 }
 
-impl Session {
-    pub(super) fn open(node: &Process) -> Self {
-        let redis = node.environment.iter().find(|(name, _)| *name == REDIS_ENV);
-        let redis = redis.map(|(_, address)| {
-            Redis::connect(
-                address.to_string_lossy().parse::<SocketAddr>().expect("an address").port(),
-            )
+impl CompatClient {
+    pub(super) fn open(node: &NodeProcess) -> Self {
+        let redis_client = node.environment.iter().find(|(name, _)| *name == REDIS_ENV);
+        let redis_client = redis_client.map(|(_, address)| {
+            RedisTextClient::connect(address.to_string_lossy().parse::<SocketAddr>().expect("an address").port())
         });
         let mut environment = node.environment.clone();
         environment.push(("STEADFAST_ENDPOINTS", format!("http://{}", node.http).into()));
-        let mut session =
-            Self { http: node.client(), redis, program: node.program.clone(), environment };
+        let mut session = Self { http: node.client(), redis_client, program: node.program.clone(), environment };
         if session.has_redis() {
-            session.run(&format!("AUTH {TOKEN}"));
+            session.redis(&format!("AUTH {TOKEN}"));
         }
         session
     }
 
     pub(super) fn has_redis(&self) -> bool {
-        self.redis.is_some()
+        self.redis_client.is_some()
     }
 
     /// Sends an HTTP request, which must succeed.
     #[track_caller]
-    pub(super) fn request(&mut self, method: &str, target: &str, body: &[u8]) -> Answer {
+    pub(super) fn http_request(&mut self, method: &str, target: &str, body: &[u8]) -> TestHttpResponse {
         let json = [("Content-Type", "application/json")];
         let headers = if method == "POST" && !body.is_empty() { &json[..] } else { &[] };
-        let answer = self.http.send(method, target, headers, body).expect("an answer");
-        assert!(answer.status < 300, "{method} {target}: {} {}", answer.status, answer.text());
-        answer
+        let response = self.http.send(method, target, headers, body).expect("an answer");
+        assert!(response.status < 300, "{method} {target}: {} {}", response.status, response.text());
+        response
     }
 
     /// Runs a command of the node's own program, which must succeed.
     #[track_caller]
-    pub(super) fn cli(&self, words: &str) {
+    pub(super) fn run_cli(&self, words: &str) {
         let mut command = Command::new(&self.program);
-        run(command.env_clear().envs(self.environment.clone()).args(words.split(' ')));
+        run_checked(command.env_clear().envs(self.environment.clone()).args(words.split(' ')));
     }
 
-    /// Runs a Redis command, which must succeed. Its words are separated by single spaces.
+    /// Runs a Redis command, which must succeed. Its arguments are separated by single spaces.
     #[track_caller]
-    pub(super) fn run(&mut self, command: &str) -> Value {
-        self.call(&command.split(' ').collect::<Vec<_>>())
+    pub(super) fn redis(&mut self, command: &str) -> Value {
+        self.redis_args(&command.split(' ').collect::<Vec<_>>())
     }
 
-    /// The same, with any words.
+    /// The same, with any arguments.
     #[track_caller]
-    pub(super) fn call(&mut self, words: &[&str]) -> Value {
-        self.send(words);
-        self.reply().unwrap_or_else(|error| panic!("{:.200}: {error}", words.join(" ")))
+    pub(super) fn redis_args(&mut self, words: &[&str]) -> Value {
+        self.send_redis(words);
+        self.read_reply().unwrap_or_else(|error| panic!("{:.200}: {error}", words.join(" ")))
     }
 
-    /// Runs a Redis command that may be refused.
-    pub(super) fn attempt(&mut self, command: &str) -> Result<Value, String> {
-        self.send(&command.split(' ').collect::<Vec<_>>());
-        self.reply()
+    pub(super) fn try_redis(&mut self, command: &str) -> Result<Value, String> {
+        self.send_redis(&command.split(' ').collect::<Vec<_>>());
+        self.read_reply()
     }
 
     /// Runs commands as one pipeline. All must succeed.
-    pub(super) fn pipeline(&mut self, commands: impl IntoIterator<Item = String>) {
+    pub(super) fn redis_pipeline(&mut self, commands: impl IntoIterator<Item = String>) {
         let commands: Vec<_> = commands.into_iter().collect();
-        commands.iter().for_each(|command| self.send(&command.split(' ').collect::<Vec<_>>()));
+        commands.iter().for_each(|command| self.send_redis(&command.split(' ').collect::<Vec<_>>()));
         for command in commands {
-            self.reply().unwrap_or_else(|error| panic!("{command:.200}: {error}"));
+            self.read_reply().unwrap_or_else(|error| panic!("{command:.200}: {error}"));
         }
     }
 
-    pub(super) fn send(&mut self, words: &[&str]) {
+    pub(super) fn send_redis(&mut self, words: &[&str]) {
         let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
         for word in words {
             bytes.extend(format!("${}\r\n", word.chars().count()).bytes());
             bytes.extend(word.chars().map(|c| u8::try_from(c).expect("Latin-1")));
             bytes.extend(b"\r\n");
         }
-        self.redis().send(&bytes);
+        self.redis_client().send(&bytes);
     }
 
     /// Reads a whole reply. It is an error if any part of it is one.
-    pub(super) fn reply(&mut self) -> Result<Value, String> {
-        json_of(self.redis().frame())
+    pub(super) fn read_reply(&mut self) -> Result<Value, String> {
+        frame_to_json(self.redis_client().read_frame())
     }
 
-    fn redis(&mut self) -> &mut Redis {
-        self.redis.as_mut().expect("the node has a Redis port")
+    fn redis_client(&mut self) -> &mut RedisTextClient {
+        self.redis_client.as_mut().expect("the node has a Redis port")
     }
 }
 
-fn json_of(frame: OwnedFrame) -> Result<Value, String> {
+fn frame_to_json(frame: OwnedFrame) -> Result<Value, String> {
     match frame {
-        OwnedFrame::SimpleString(bytes) | OwnedFrame::BulkString(bytes) => {
-            Ok(latin1(&bytes).into())
-        }
+        OwnedFrame::SimpleString(bytes) | OwnedFrame::BulkString(bytes) => Ok(decode_latin1(&bytes).into()),
         OwnedFrame::Error(text) => Err(text),
         OwnedFrame::Integer(number) => Ok(number.into()),
-        OwnedFrame::Array(items) => items.into_iter().map(json_of).collect(),
+        OwnedFrame::Array(items) => items.into_iter().map(frame_to_json).collect(),
         OwnedFrame::Null => Ok(Value::Null),
     }
 }
 
-pub(super) fn latin1(bytes: &[u8]) -> String {
+pub(super) fn decode_latin1(bytes: &[u8]) -> String {
     bytes.iter().copied().map(char::from).collect()
 }
 
-/// Returns the path of any key.
-pub(super) fn path_of(key: &[u8]) -> String {
+pub(super) fn key_url_path(key: &[u8]) -> String {
     use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
     format!("/v1/kv?key64={}", BASE64_URL_SAFE_NO_PAD.encode(key))
 }
 
 #[track_caller]
-pub(super) fn text(value: &Value) -> &str {
+pub(super) fn as_text(value: &Value) -> &str {
     value.as_str().unwrap_or_else(|| panic!("not text: {value}"))
 }
 
 #[track_caller]
-pub(super) fn list(value: &Value) -> &[Value] {
+pub(super) fn as_list(value: &Value) -> &[Value] {
     value.as_array().unwrap_or_else(|| panic!("not a list: {value}"))
 }

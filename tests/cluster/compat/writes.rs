@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::json;
 
-use super::session::{Session, list, path_of, text};
+use super::session::{CompatClient, as_list, as_text, key_url_path};
 use crate::eventually;
 
 /// In an archive, the first is in the snapshots and the second only in the log.
@@ -17,37 +17,35 @@ const FAR_MS: u64 = 4_900_000_000_000;
 const POLICIES: [&str; 5] = ["lru", "lfu", "s3-fifo", "ttl", "allkeys-random"];
 
 /// `Authorization` headers, by what they are for.
-pub(super) type Logins = BTreeMap<String, String>;
+pub(super) type AuthHeadersByLogin = BTreeMap<String, String>;
 
 /// Remembers what one round leaves to the next.
 #[derive(Default)]
-pub(super) struct Writer {
-    pub(super) logins: Logins,
+pub(super) struct CompatDataWriter {
+    pub(super) logins: AuthHeadersByLogin,
     /// Miss leases: the key, and the lease.
     leases: Vec<(String, String)>,
 }
 
-impl Writer {
+impl CompatDataWriter {
     /// Writes one of [`ROUNDS`]. When it returns, nothing is about to expire.
-    pub(super) fn write(&mut self, session: &mut Session, round: &str) {
+    pub(super) fn write_round(&mut self, session: &mut CompatClient, round: &str) {
         if session.has_redis() {
-            self.users(session, round);
-            namespaces_and_functions(session, round);
-            evictions(session, round);
+            self.write_users(session, round);
+            write_namespaces_functions(session, round);
+            cause_evictions(session, round);
             for target in ROUNDS.into_iter().filter(|it| round == "new" || *it == round) {
-                collections(session, round, target);
+                write_collections(session, round, target);
             }
-            self.leases(session, round);
+            self.write_leases(session, round);
         }
-        strings(session);
+        write_strings(session);
     }
 
-    fn users(&mut self, session: &mut Session, r: &str) {
-        session.cli(&format!(
-            "role set {r} --write kinds/{r}/ --read text/ --watch text/ --channel {r}"
-        ));
-        session.cli(&format!("role set {r}-few --read * --commands @hash,@list"));
-        session.cli(&format!("role set {r}-admin --admin"));
+    fn write_users(&mut self, session: &mut CompatClient, r: &str) {
+        session.run_cli(&format!("role set {r} --write kinds/{r}/ --read text/ --watch text/ --channel {r}"));
+        session.run_cli(&format!("role set {r}-few --read * --commands @hash,@list"));
+        session.run_cli(&format!("role set {r}-admin --admin"));
         let mut password_of = |user: &str| {
             let login = BASE64_STANDARD.encode(format!("{user}:password-of-{user}"));
             self.logins.insert(user.to_owned(), format!("Basic {login}"));
@@ -57,12 +55,12 @@ impl Writer {
             let file = tempfile::NamedTempFile::new().expect("a temporary file");
             std::fs::write(&file, password_of(&user)).expect("a temporary file");
             let file = file.path().display();
-            session.cli(&format!("user set {user} --role {user} --password-file {file}"));
+            session.run_cli(&format!("user set {user} --role {user} --password-file {file}"));
         }
         for (user, state) in [("acl", "on"), ("off", "off"), ("deleted", "on")] {
             let password = password_of(&format!("{r}-{user}"));
             let rules = "%R~kinds/* ~text/* &news* +@all -@dangerous";
-            session.run(&format!("ACL SETUSER {r}-{user} {state} >{password} {rules}"));
+            session.redis(&format!("ACL SETUSER {r}-{user} {state} >{password} {rules}"));
         }
         for (name, body) in [
             ("lasting", "{}"),
@@ -71,27 +69,27 @@ impl Writer {
             ("revoked", "{}"),
         ] {
             let target = format!("/v1/users/{r}/tokens/{name}");
-            let made = session.request("POST", &target, body.as_bytes()).json();
-            self.logins.insert(format!("{r} {name}"), format!("Bearer {}", text(&made["token"])));
+            let made = session.http_request("POST", &target, body.as_bytes()).json();
+            self.logins.insert(format!("{r} {name}"), format!("Bearer {}", as_text(&made["token"])));
         }
         if r == "new" {
-            session.cli("token revoke old revoked");
-            session.cli("user delete old-deleted");
+            session.run_cli("token revoke old revoked");
+            session.run_cli("user delete old-deleted");
         }
     }
 
     /// A miss lease has ended when an archive is opened. But a write in the log that names a lease in the snapshot is
     /// replayed at its own time, and succeeds only if that lease was loaded.
-    fn leases(&mut self, session: &mut Session, round: &str) {
+    fn write_leases(&mut self, session: &mut CompatClient, round: &str) {
         for n in 0..6 {
             let key = format!("kinds/lease/{round}{n}");
-            let lease = session.run(&format!("MISSLEASE {key} 3600000")).to_string();
+            let lease = session.redis(&format!("MISSLEASE {key} 3600000")).to_string();
             self.leases.push((key, format!("\"{}\"", lease.trim_matches('"'))));
         }
         if round == "old" {
             return;
         }
-        session.run("DEL kinds/lease/old0 kinds/lease/new0");
+        session.redis("DEL kinds/lease/old0 kinds/lease/new0");
         for (key, lease) in self.leases.iter().filter(|(key, _)| !key.ends_with(['4', '5'])) {
             let (target, lease) = (format!("/v1/kv/{key}"), [("If-Match", lease.as_str())]);
             let answer = session.http.send("PUT", &target, &lease, b"fetched").expect("an answer");
@@ -101,44 +99,44 @@ impl Writer {
 }
 
 /// What the first release has: values, deadlines, counters, conditions and transactions.
-fn strings(session: &mut Session) {
+fn write_strings(session: &mut CompatClient) {
     for n in 0..100 {
         let ttl = if n % 2 == 1 { "800000h" } else { "1s" };
-        session.request("PUT", &format!("/v1/kv/deadline/{n}?ttl={ttl}"), &vec![b'x'; n]);
-        session.request("POST", &format!("/v1/incr/count/{}", n % 10), b"");
+        session.http_request("PUT", &format!("/v1/kv/deadline/{n}?ttl={ttl}"), &vec![b'x'; n]);
+        session.http_request("POST", &format!("/v1/incr/count/{}", n % 10), b"");
     }
     for n in 0..300 {
         let value = format!("value {n} \u{e9}\n").repeat(n % 7 + 1);
-        session.request("PUT", &format!("/v1/kv/text/{n}"), value.as_bytes());
+        session.http_request("PUT", &format!("/v1/kv/text/{n}"), value.as_bytes());
     }
     for n in 0..=u8::MAX {
-        session.request("PUT", &path_of(&[n, u8::MAX - n]), &Vec::from_iter(0..n));
+        session.http_request("PUT", &key_url_path(&[n, u8::MAX - n]), &Vec::from_iter(0..n));
     }
     let large: Vec<u8> = (0..251).cycle().take(700_000).collect();
-    session.request("PUT", "/v1/kv/large", &large);
-    session.request("PUT", "/v1/kv/empty", b"");
+    session.http_request("PUT", "/v1/kv/large", &large);
+    session.http_request("PUT", "/v1/kv/empty", b"");
     for n in (0..300).step_by(5) {
-        session.request("DELETE", &format!("/v1/kv/text/{n}"), b"");
+        session.http_request("DELETE", &format!("/v1/kv/text/{n}"), b"");
     }
     let transaction = json!({
         "if": [{"key": "{a}1", "exists": false}],
         "then": [{"put": {"key": "{a}1", "value": "one"}}, {"incr": {"key": "{a}2", "by": 5}}],
     });
-    session.request("POST", "/v1/txn", transaction.to_string().as_bytes());
-    let answer = session.http.send("PUT", "/v1/kv/text/1", &[("If-Match", "*")], b"conditional");
-    assert_eq!(answer.expect("an answer").status, 200);
+    session.http_request("POST", "/v1/txn", transaction.to_string().as_bytes());
+    let response = session.http.send("PUT", "/v1/kv/text/1", &[("If-Match", "*")], b"conditional");
+    assert_eq!(response.expect("an answer").status, 200);
     eventually("the short deadlines have passed", || {
-        let page = session.request("GET", "/v1/kv?prefix=deadline/&limit=500", b"").json();
-        (list(&page["items"]).len() == 50).then_some(())
+        let page = session.http_request("GET", "/v1/kv?prefix=deadline/&limit=500", b"").json();
+        (as_list(&page["items"]).len() == 50).then_some(())
     });
 }
 
-fn namespaces_and_functions(session: &mut Session, r: &str) {
-    session.cli(if r == "old" { "cluster eviction lfu" } else { "cluster eviction s3-fifo" });
-    session.cli("namespace set kinds --prefix kinds/ --policy noeviction --max-value 512KiB");
+fn write_namespaces_functions(session: &mut CompatClient, r: &str) {
+    session.run_cli(if r == "old" { "cluster eviction lfu" } else { "cluster eviction s3-fifo" });
+    session.run_cli("namespace set kinds --prefix kinds/ --policy noeviction --max-value 512KiB");
     for policy in POLICIES {
         let rules = format!("--quota 24KiB --policy {policy} --default-ttl 30000d");
-        session.cli(&format!("namespace set {r}-{policy} --prefix {r}-{policy}/ {rules}"));
+        session.run_cli(&format!("namespace set {r}-{policy} --prefix {r}-{policy}/ {rules}"));
     }
     for name in [r.to_owned(), format!("{r}_deleted")] {
         let library = format!(
@@ -148,51 +146,51 @@ fn namespaces_and_functions(session: &mut Session, r: &str) {
             redis.register_function{{function_name='size_{name}', flags={{'no-writes'}},
                 description='a length', callback=function(keys) return redis.call('LLEN', keys[1]) end}}"
         );
-        session.call(&["FUNCTION", "LOAD", &library]);
+        session.redis_args(&["FUNCTION", "LOAD", &library]);
     }
     if r == "new" {
-        session.cli("namespace delete old-allkeys-random");
-        session.run("FUNCTION DELETE old_deleted");
+        session.run_cli("namespace delete old-allkeys-random");
+        session.redis("FUNCTION DELETE old_deleted");
     }
 }
 
 /// Writes more than the nodes and the namespaces hold, and reads some of it again. Then it makes room, so that nothing
 /// more is evicted.
-fn evictions(session: &mut Session, round: &str) {
+fn cause_evictions(session: &mut CompatClient, round: &str) {
     for n in 0..120 {
-        session.run(&format!("SET filler/{n} {}", "f".repeat(50_000)));
-        session.run(&format!("GET filler/{}", n / 8));
+        session.redis(&format!("SET filler/{n} {}", "f".repeat(50_000)));
+        session.redis(&format!("GET filler/{}", n / 8));
     }
-    let kept = session.run(&format!("EXISTS {}", words(0..120, |n| format!("filler/{n}"))));
+    let kept = session.redis(&format!("EXISTS {}", join_args(0..120, |n| format!("filler/{n}"))));
     assert!(kept.as_u64() < Some(120), "6 MB fit into 4 MiB");
-    session.pipeline((0..120).filter(|n| n % 10 != 0).map(|n| format!("DEL filler/{n}")));
+    session.redis_pipeline((0..120).filter(|n| n % 10 != 0).map(|n| format!("DEL filler/{n}")));
     for policy in POLICIES {
         for namespace in ROUNDS.into_iter().filter(|it| round == "new" || *it == round) {
             let key = |n| format!("{namespace}-{policy}/{round}{n}");
             for n in 0..100 {
-                session.run(&format!("SET {} {}", key(n), "v".repeat(300)));
-                session.run(&format!("GET {}", key(n / 2)));
+                session.redis(&format!("SET {} {}", key(n), "v".repeat(300)));
+                session.redis(&format!("GET {}", key(n / 2)));
             }
-            session.pipeline((0..100).step_by(3).map(|n| format!("DEL {}", key(n))));
+            session.redis_pipeline((0..100).step_by(3).map(|n| format!("DEL {}", key(n))));
         }
     }
 }
 
 /// Every type, small and large, under `kinds/{target}`.
-fn collections(session: &mut Session, r: &str, target: &str) {
+fn write_collections(session: &mut CompatClient, r: &str, target: &str) {
     let k = format!("kinds/{{{target}}}");
-    let items = |count| words(0..count, |n| format!("{r}{n}"));
+    let items = |count| join_args(0..count, |n| format!("{r}{n}"));
     let (few, many, most) = (items(30), items(1_000), items(8_000));
     for (name, count) in [("hash", 6), ("large-hash", 1_000)] {
-        let fields = words(0..count, |n| format!("{r}{n} {n}{r}"));
-        let even = words(0..count / 2, |n| format!("{r}{}", 2 * n));
-        session.run(&format!("HSET {k}{name} \u{ff}\0  {fields}"));
-        session.run(&format!("HPEXPIREAT {k}{name} {FAR_MS} FIELDS {} {even}", count / 2));
-        session.run(&format!("HPEXPIRE {k}{name} 1 FIELDS 1 {r}1"));
-        session.run(&format!("HPERSIST {k}{name} FIELDS 1 {r}2"));
-        session.run(&format!("HINCRBY {k}{name} count 7"));
+        let fields = join_args(0..count, |n| format!("{r}{n} {n}{r}"));
+        let even = join_args(0..count / 2, |n| format!("{r}{}", 2 * n));
+        session.redis(&format!("HSET {k}{name} \u{ff}\0  {fields}"));
+        session.redis(&format!("HPEXPIREAT {k}{name} {FAR_MS} FIELDS {} {even}", count / 2));
+        session.redis(&format!("HPEXPIRE {k}{name} 1 FIELDS 1 {r}1"));
+        session.redis(&format!("HPERSIST {k}{name} FIELDS 1 {r}2"));
+        session.redis(&format!("HINCRBY {k}{name} count 7"));
     }
-    let scores = words(0..1_000, |n| format!("{}.{} {r}{n}", n % 13, n % 7));
+    let scores = join_args(0..1_000, |n| format!("{}.{} {r}{n}", n % 13, n % 7));
     let long = "x".repeat(20_000);
     let commands = format!(
         "SET kinds/{target}/string {r} PXAT {FAR_MS}
@@ -230,32 +228,32 @@ fn collections(session: &mut Session, r: &str, target: &str) {
         LPUSH {k}small-list by-a-transaction
         EXEC"
     );
-    commands.lines().for_each(|command| drop(session.run(command.trim_start())));
+    commands.lines().for_each(|command| drop(session.redis(command.trim_start())));
     let script = "return redis.call('SADD', KEYS[2], redis.call('SPOP', KEYS[1]), math.random(99))";
-    session.call(&["EVAL", script, "2", &format!("{k}set"), &format!("{k}small-set")]);
-    let dump = session.run(&format!("DUMP {k}small-zset"));
-    session.call(&["RESTORE", &format!("{k}restored"), "0", text(&dump), "REPLACE"]);
-    session.run(&format!("RENAME {k}restored {k}renamed"));
-    streams(session, &k, r, target);
+    session.redis_args(&["EVAL", script, "2", &format!("{k}set"), &format!("{k}small-set")]);
+    let dump = session.redis(&format!("DUMP {k}small-zset"));
+    session.redis_args(&["RESTORE", &format!("{k}restored"), "0", as_text(&dump), "REPLACE"]);
+    session.redis(&format!("RENAME {k}restored {k}renamed"));
+    write_streams(session, &k, r, target);
 }
 
-fn streams(session: &mut Session, k: &str, r: &str, target: &str) {
-    session.pipeline((0..100).map(|n| format!("XADD {k}stream MAXLEN 150 * empty  item {r}{n}")));
-    session.run(&format!("XGROUP CREATE {k}stream {r} 0"));
-    session.run(&format!("XGROUP CREATE {k}stream {r}-idle $"));
-    session.run(&format!("XGROUP CREATECONSUMER {k}stream {r} idle"));
-    session.run(&format!("XREADGROUP GROUP {r} bob COUNT 30 STREAMS {k}stream >"));
-    let read = session.run(&format!("XREADGROUP GROUP {r} ann COUNT 30 STREAMS {k}stream >"));
-    let id = |n: usize| text(&read[0][1][n][0]);
-    session.run(&format!("XACK {k}stream {r} {} {}", id(0), id(4)));
-    session.run(&format!("XCLAIM {k}stream {r} cy 0 {} {} RETRYCOUNT 5", id(1), id(2)));
-    session.run(&format!("XDEL {k}stream {}", id(3)));
-    session.run(&format!("XAUTOCLAIM {k}stream {target} dee 0 0 COUNT 4"));
-    session.run(&format!("XGROUP CREATE {k}empty-stream {r} $ MKSTREAM"));
-    session.run(&format!("COPY {k}stream {k}copied-stream REPLACE"));
+fn write_streams(session: &mut CompatClient, k: &str, r: &str, target: &str) {
+    session.redis_pipeline((0..100).map(|n| format!("XADD {k}stream MAXLEN 150 * empty  item {r}{n}")));
+    session.redis(&format!("XGROUP CREATE {k}stream {r} 0"));
+    session.redis(&format!("XGROUP CREATE {k}stream {r}-idle $"));
+    session.redis(&format!("XGROUP CREATECONSUMER {k}stream {r} idle"));
+    session.redis(&format!("XREADGROUP GROUP {r} bob COUNT 30 STREAMS {k}stream >"));
+    let read = session.redis(&format!("XREADGROUP GROUP {r} ann COUNT 30 STREAMS {k}stream >"));
+    let id = |n: usize| as_text(&read[0][1][n][0]);
+    session.redis(&format!("XACK {k}stream {r} {} {}", id(0), id(4)));
+    session.redis(&format!("XCLAIM {k}stream {r} cy 0 {} {} RETRYCOUNT 5", id(1), id(2)));
+    session.redis(&format!("XDEL {k}stream {}", id(3)));
+    session.redis(&format!("XAUTOCLAIM {k}stream {target} dee 0 0 COUNT 4"));
+    session.redis(&format!("XGROUP CREATE {k}empty-stream {r} $ MKSTREAM"));
+    session.redis(&format!("COPY {k}stream {k}copied-stream REPLACE"));
 }
 
-/// Returns a word, or several, for each number.
-pub(super) fn words(numbers: std::ops::Range<usize>, word: impl Fn(usize) -> String) -> String {
+/// Returns an argument, or several, for each number.
+pub(super) fn join_args(numbers: std::ops::Range<usize>, word: impl Fn(usize) -> String) -> String {
     numbers.map(word).collect::<Vec<_>>().join(" ")
 }

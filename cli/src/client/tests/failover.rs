@@ -5,13 +5,13 @@ use tokio::net::TcpSocket;
 use super::*;
 
 /// A frozen node: its kernel still accepts connections and small requests.
-async fn frozen() -> (String, TcpListener) {
+async fn frozen_node() -> (String, TcpListener) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     (format!("http://{}", listener.local_addr().expect("bound")), listener)
 }
 
 /// A node that drops connection attempts, because its backlog is full.
-async fn unanswered() -> (String, TcpListener, TcpStream) {
+async fn unreachable_node() -> (String, TcpListener, TcpStream) {
     let socket = TcpSocket::new_v4().expect("a socket");
     socket.bind("127.0.0.1:0".parse().expect("an address")).expect("a free port");
     let listener = socket.listen(0).expect("it listens");
@@ -21,42 +21,39 @@ async fn unanswered() -> (String, TcpListener, TcpStream) {
 }
 
 /// Returns a client with the normal hedging delay.
-fn impatient(endpoints: &[&str]) -> Client {
+fn hedging_client(endpoints: &[&str]) -> Client {
     let endpoints: Vec<_> = endpoints.iter().map(|endpoint| (*endpoint).to_owned()).collect();
     Client::new(&endpoints, None).expect("good endpoints")
 }
 
 #[tokio::test]
 async fn client_fails_over_from_frozen_or_unreachable_nodes() {
-    let (still, _listener) = frozen().await;
-    let (nowhere, _other, _first) = unanswered().await;
-    let up = node(STORED).await;
+    let (still, _listener) = frozen_node().await;
+    let (nowhere, _other, _first) = unreachable_node().await;
+    let up = spawn_mock_node(STORED).await;
     for down in [&still, &nowhere] {
         let endpoints = [down, &up.endpoint].map(String::as_str);
-        impatient(&endpoints)
-            .get(b"k", Consistency::Linearizable)
-            .await
-            .expect("the other one answers");
-        let client = impatient(&endpoints);
-        put(&client).await.expect("the other one answers");
-        assert_eq!(client.in_order(None)[0], up.endpoint, "the next call begins there");
+        hedging_client(&endpoints).get(b"k", Consistency::Linearizable).await.expect("the other one answers");
+        let client = hedging_client(&endpoints);
+        put_test_key(&client).await.expect("the other one answers");
+        assert_eq!(client.endpoints_by_preference(None)[0], up.endpoint, "the next call begins there");
     }
 }
 
 #[tokio::test]
-async fn a_write_that_no_node_has_taken_was_not_applied() {
-    let (still, _listener) = frozen().await;
-    let endpoints = [still, nobody().await];
+async fn write_accepted_by_no_node_is_not_applied() {
+    let (still, _listener) = frozen_node().await;
+    let endpoints = [still, closed_endpoint().await];
     let client = Client::new(&endpoints, Some(Duration::from_millis(1))).expect("good endpoints");
-    let error = put(&client).await.expect_err("nobody answers");
+    let error = put_test_key(&client).await.expect_err("nobody answers");
     assert_eq!((error.outcome(), error.exit()), (Outcome::NotApplied, Exit::Unavailable));
     let text = error.to_string();
     assert!(endpoints.iter().all(|endpoint| text.contains(endpoint)), "{text}");
 }
 
 #[tokio::test]
-async fn a_write_whose_node_falls_silent_is_sent_nowhere_else() {
-    let (other, listener) = (node(STORED).await, TcpListener::bind("127.0.0.1:0").await);
+async fn write_is_not_resent_when_its_node_stops_responding() {
+    let (other, listener) = (spawn_mock_node(STORED).await, TcpListener::bind("127.0.0.1:0").await);
     let listener = listener.expect("a free port");
     let endpoint = format!("http://{}", listener.local_addr().expect("bound"));
     let falls_silent = async {
@@ -72,9 +69,9 @@ async fn a_write_whose_node_falls_silent_is_sent_nowhere_else() {
     };
     let endpoints = [endpoint, other.endpoint.clone()];
     let client = Client::new(&endpoints, Some(Duration::from_millis(1))).expect("good endpoints");
-    client.seen.disable_hedging();
+    client.health.disable_hedging();
     let error = tokio::select! {
-        stored = put(&client) => stored.expect_err("no answer"),
+        stored = put_test_key(&client) => stored.expect_err("no answer"),
         () = falls_silent => unreachable!("it stays silent"),
     };
     assert_eq!(error.outcome(), Outcome::Unknown);
@@ -82,8 +79,8 @@ async fn a_write_whose_node_falls_silent_is_sent_nowhere_else() {
 }
 
 #[tokio::test]
-async fn writes_go_to_a_node_that_is_ready_if_there_is_one() {
-    let unready = problem("503 Service Unavailable", "not-ready", "not_applied");
+async fn writes_prefer_a_ready_node() {
+    let unready = problem_response("503 Service Unavailable", "not-ready", "not_applied");
     let unready = unready.replace("\r\n\r\n", "\r\nconnection: close\r\n\r\n");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let endpoint = format!("http://{}", listener.local_addr().expect("bound"));
@@ -93,16 +90,16 @@ async fn writes_go_to_a_node_that_is_ready_if_there_is_one() {
             let mut buffer = vec![0; 4_096];
             let read = stream.read(&mut buffer).await.expect("a request");
             let asked = buffer[..read].starts_with(b"GET /readyz ");
-            let answer = if asked { &unready } else { STORED };
-            stream.write_all(answer.as_bytes()).await.expect("it listens");
+            let response = if asked { &unready } else { STORED };
+            stream.write_all(response.as_bytes()).await.expect("it listens");
         }
     };
-    let ready = node(STORED).await;
+    let ready = spawn_mock_node(STORED).await;
     let puts = async {
-        put(&client(&[&endpoint, &ready.endpoint])).await.expect("the ready one takes it");
+        put_test_key(&test_client(&[&endpoint, &ready.endpoint])).await.expect("the ready one takes it");
         assert_eq!(ready.requests.load(Ordering::Relaxed), 1);
-        let nobody = nobody().await;
-        put(&client(&[&nobody, &endpoint])).await.expect("better than none");
+        let nobody = closed_endpoint().await;
+        put_test_key(&test_client(&[&nobody, &endpoint])).await.expect("better than none");
     };
     tokio::select! {
         () = puts => {}
@@ -111,23 +108,23 @@ async fn writes_go_to_a_node_that_is_ready_if_there_is_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_busy_node_is_waited_for_and_a_silent_one_is_not() {
+async fn client_waits_for_a_busy_node_but_not_an_unresponsive_one() {
     let nodes = ["busy".to_owned(), "other".to_owned()];
-    let client = impatient(&["127.0.0.1:1"]);
+    let client = hedging_client(&["127.0.0.1:1"]);
     let ask = async |answers_others: bool| {
         let ask = |node: String| {
-            let seen = Arc::clone(&client.seen);
+            let seen = Arc::clone(&client.health);
             async move {
                 for _ in 0..if node == "busy" { 20 } else { 1 } {
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     if answers_others {
-                        seen.answered(&node, None);
+                        seen.record_response(&node, None);
                     }
                 }
                 Ok(node)
             }
         };
-        client.hedged(&nodes, ask).await.expect("an answer")
+        client.send_hedged(&nodes, ask).await.expect("an answer")
     };
     assert_eq!(ask(true).await, "busy");
     assert_eq!(ask(false).await, "other");
@@ -135,17 +132,17 @@ async fn a_busy_node_is_waited_for_and_a_silent_one_is_not() {
 
 /// Programs call from tasks that move between threads.
 #[tokio::test]
-async fn calls_can_be_spawned() {
-    fn check(call: impl Future + Send) {
+async fn client_futures_are_send() {
+    fn assert_send(call: impl Future + Send) {
         drop(call);
     }
-    let client = client(&["http://127.0.0.1:1"]).routed();
-    check(put(&client));
-    check(client.get(b"k", Consistency::Linearizable));
-    check(client.batch(Vec::new()));
-    check(client.mget(&[], Consistency::Linearizable));
-    check(client.export(b"", None));
-    check(client.nodes());
+    let client = test_client(&["http://127.0.0.1:1"]).routed();
+    assert_send(put_test_key(&client));
+    assert_send(client.get(b"k", Consistency::Linearizable));
+    assert_send(client.batch(Vec::new()));
+    assert_send(client.mget(&[], Consistency::Linearizable));
+    assert_send(client.export(b"", None));
+    assert_send(client.nodes());
 }
 
 #[tokio::test]
@@ -154,11 +151,11 @@ async fn watch_resumes_after_a_torn_event_and_skips_old_nodes() {
         let first = r#"{"type":"progress","position":"p1"}"#;
         String::leak(format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{first}\n{rest}"))
     };
-    let torn = node(stream("{\"type\":\"progress\",\"position\":\"p2\"}\n{\"type\":")).await;
-    let old = node(problem("404 Not Found", "no-such-route", "not_applied")).await;
-    let next = node(stream("{\"type\":\"gap\",\"position\":\"p3\"}\n")).await;
-    let client = client(&[&torn.endpoint, &old.endpoint, &next.endpoint]);
+    let torn = spawn_mock_node(stream("{\"type\":\"progress\",\"position\":\"p2\"}\n{\"type\":")).await;
+    let old = spawn_mock_node(problem_response("404 Not Found", "no-such-route", "not_applied")).await;
+    let next = spawn_mock_node(stream("{\"type\":\"gap\",\"position\":\"p3\"}\n")).await;
+    let client = test_client(&[&torn.endpoint, &old.endpoint, &next.endpoint]);
     let mut watch = client.watch(b"", None).await.unwrap();
     assert_eq!(watch.next().await.unwrap().position, "p3");
-    assert!(next.last().contains("after=p2"), "{}", next.last());
+    assert!(next.last_request().contains("after=p2"), "{}", next.last_request());
 }

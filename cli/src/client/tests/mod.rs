@@ -15,8 +15,8 @@ use crate::api::problem::{Outcome, code};
 use crate::exit::Exit;
 
 mod failover;
+mod fan_out;
 mod route;
-mod spread;
 mod version_0_1;
 
 /// A mock node reads one request per connection, sends its response, and closes. It answers
@@ -28,7 +28,7 @@ const STORED: &str = "HTTP/1.1 201 Created\r\netag: \"7\"\r\nsteadfast-revision:
     steadfast-applied: 7\r\ncontent-length: 0\r\n\r\n";
 
 /// A mock node with one fixed response.
-struct Node {
+struct MockHttpNode {
     endpoint: String,
     requests: Arc<AtomicUsize>,
     last: Arc<Mutex<String>>,
@@ -36,13 +36,13 @@ struct Node {
     _serving: JoinSet<()>,
 }
 
-async fn node(answer: &'static str) -> Node {
+async fn spawn_mock_node(response: &'static str) -> MockHttpNode {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    node_at(listener, move |_request| answer.to_owned())
+    spawn_mock_node_on(listener, move |_request| response.to_owned())
 }
 
-/// A node that answers each request as `answer` says.
-fn node_at(listener: TcpListener, answer: impl Fn(&str) -> String + Send + 'static) -> Node {
+/// A node that answers each request as `response` says.
+fn spawn_mock_node_on(listener: TcpListener, response: impl Fn(&str) -> String + Send + 'static) -> MockHttpNode {
     let endpoint = format!("http://{}", listener.local_addr().expect("bound"));
     let requests = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&requests);
@@ -51,7 +51,7 @@ fn node_at(listener: TcpListener, answer: impl Fn(&str) -> String + Send + 'stat
     let serve = async move {
         loop {
             let (mut stream, _) = listener.accept().await.expect("a connection");
-            let request = whole_request(&mut stream).await;
+            let request = read_http_request(&mut stream).await;
             if request.starts_with("GET /readyz") {
                 stream.write_all(READY.as_bytes()).await.expect("it listens");
                 continue;
@@ -61,18 +61,18 @@ fn node_at(listener: TcpListener, answer: impl Fn(&str) -> String + Send + 'stat
             }
             count.fetch_add(1, Ordering::Relaxed);
             // Or the client's next write could race with the close, on this connection.
-            let answer = answer(&request).replacen("\r\n", "\r\nconnection: close\r\n", 1);
+            let response = response(&request).replacen("\r\n", "\r\nconnection: close\r\n", 1);
             *seen.lock().expect("no panic") = request;
-            stream.write_all(answer.as_bytes()).await.expect("it listens");
+            stream.write_all(response.as_bytes()).await.expect("it listens");
         }
     };
     let mut serving = JoinSet::new();
     serving.spawn(serve);
-    Node { endpoint, requests, last, _serving: serving }
+    MockHttpNode { endpoint, requests, last, _serving: serving }
 }
 
 /// Reads a request with its body.
-async fn whole_request(stream: &mut TcpStream) -> String {
+async fn read_http_request(stream: &mut TcpStream) -> String {
     let mut bytes = Vec::new();
     loop {
         let read = stream.read_buf(&mut bytes).await.expect("a request");
@@ -87,31 +87,31 @@ async fn whole_request(stream: &mut TcpStream) -> String {
     }
 }
 
-impl Node {
+impl MockHttpNode {
     /// Returns the last request, as it came.
-    fn last(&self) -> String {
+    fn last_request(&self) -> String {
         self.last.lock().expect("no panic").clone()
     }
 }
 
 /// Returns an endpoint at which nobody listens: on an address of its own, for other tests may get the same port.
-async fn nobody() -> String {
+async fn closed_endpoint() -> String {
     let listener = TcpListener::bind("127.0.0.2:0").await.expect("a free port");
     format!("http://{}", listener.local_addr().expect("bound"))
 }
 
-fn client(endpoints: &[&str]) -> Client {
+fn test_client(endpoints: &[&str]) -> Client {
     let endpoints: Vec<_> = endpoints.iter().map(|endpoint| (*endpoint).to_owned()).collect();
     let client = Client::new(&endpoints, None).expect("good endpoints");
-    client.seen.disable_hedging();
+    client.health.disable_hedging();
     client
 }
 
-async fn put(client: &Client) -> Result<kv::Stored, ClientError> {
+async fn put_test_key(client: &Client) -> Result<kv::Stored, ClientError> {
     client.put(b"k", Bytes::from_static(b"v"), None, &Condition::Always).await
 }
 
-fn problem(status: &str, code: &str, outcome: &str) -> &'static str {
+fn problem_response(status: &str, code: &str, outcome: &str) -> &'static str {
     let body = format!(
         "{{\"code\":\"{code}\",\"title\":\"T\",\"status\":{},\"detail\":\"d\",\
          \"outcome\":\"{outcome}\",\"retry\":\"never\"}}",
@@ -122,7 +122,7 @@ fn problem(status: &str, code: &str, outcome: &str) -> &'static str {
 }
 
 #[test]
-fn the_program_in_the_document_is_the_example_that_is_compiled() {
+fn documented_program_matches_the_compiled_example() {
     let example = include_str!("../../../examples/put_get.rs");
     let (_, program) = example.split_once("it did\")]\n\n").expect("lints are set first");
     let document = include_str!("../../../../docs/rust-client.md");
@@ -130,16 +130,16 @@ fn the_program_in_the_document_is_the_example_that_is_compiled() {
 }
 
 #[tokio::test]
-async fn the_port_for_peers_is_recognised() {
-    let peer = node("STEADFST\0\u{5} binary, and so on").await;
-    let error = client(&[&peer.endpoint]).nodes().await.expect_err("it is no HTTP");
+async fn connecting_to_the_peer_port_is_diagnosed() {
+    let peer = spawn_mock_node("STEADFST\0\u{5} binary, and so on").await;
+    let error = test_client(&[&peer.endpoint]).nodes().await.expect_err("it is no HTTP");
     assert!(error.to_string().contains("is it a node's --peer port?"), "{error}");
 }
 
 #[tokio::test]
 async fn client_fails_over_when_a_connection_is_refused() {
-    let (down, up) = (nobody().await, node(STORED).await);
-    let stored = put(&client(&[&down, &up.endpoint])).await.expect("the second one answers");
+    let (down, up) = (closed_endpoint().await, spawn_mock_node(STORED).await);
+    let stored = put_test_key(&test_client(&[&down, &up.endpoint])).await.expect("the second one answers");
     assert!(stored.created);
     assert_eq!((stored.etag.as_str(), stored.revision), ("\"7\"", 7));
     assert_eq!((stored.facts.leader, stored.facts.term.as_str()), (Some(2), "5.2"));
@@ -147,13 +147,13 @@ async fn client_fails_over_when_a_connection_is_refused() {
 
 #[tokio::test]
 async fn client_skips_nodes_without_a_cluster_unless_all_lack_one() {
-    let new = node(problem("503 Service Unavailable", "no-cluster", "not_applied")).await;
-    let member = node(STORED).await;
-    put(&client(&[&new.endpoint, &member.endpoint])).await.expect("the second one answers");
+    let new = spawn_mock_node(problem_response("503 Service Unavailable", "no-cluster", "not_applied")).await;
+    let member = spawn_mock_node(STORED).await;
+    put_test_key(&test_client(&[&new.endpoint, &member.endpoint])).await.expect("the second one answers");
     assert_eq!(new.requests.load(Ordering::Relaxed), 1);
-    let down = nobody().await;
+    let down = closed_endpoint().await;
     for endpoints in [[&new.endpoint, &down], [&down, &new.endpoint]] {
-        let error = put(&client(&endpoints.map(String::as_str))).await.expect_err("nobody serves");
+        let error = put_test_key(&test_client(&endpoints.map(String::as_str))).await.expect_err("nobody serves");
         let ClientError::Problem { problem, .. } = &error else { panic!("{error}") };
         assert_eq!(problem.code, code::NO_CLUSTER, "the one that answered says more");
     }
@@ -161,38 +161,35 @@ async fn client_skips_nodes_without_a_cluster_unless_all_lack_one() {
 
 #[tokio::test]
 async fn a_write_that_was_sent_is_never_sent_again() {
-    let (silent, other) = (node(SILENCE).await, node(STORED).await);
-    let client = client(&[&silent.endpoint, &other.endpoint]);
-    let error = put(&client).await;
+    let (silent, other) = (spawn_mock_node(SILENCE).await, spawn_mock_node(STORED).await);
+    let client = test_client(&[&silent.endpoint, &other.endpoint]);
+    let error = put_test_key(&client).await;
     let error = error.expect_err("no answer");
     assert_eq!((error.outcome(), error.exit()), (Outcome::Unknown, Exit::OutcomeUnknown));
     assert_eq!(silent.requests.load(Ordering::Relaxed), 1);
     assert_eq!(other.requests.load(Ordering::Relaxed), 0);
-    let read =
-        client.get(b"k", Consistency::Linearizable).await.expect("a read goes on to the next");
+    let read = client.get(b"k", Consistency::Linearizable).await.expect("a read goes on to the next");
     assert!(read.found.is_some());
-    let alone = self::client(&[&silent.endpoint]);
+    let alone = test_client(&[&silent.endpoint]);
     let error = alone.get(b"k", Consistency::Linearizable).await.expect_err("no answer");
     assert_eq!((error.outcome(), error.exit()), (Outcome::NotApplied, Exit::Unavailable));
 }
 
-fn redirect(endpoint: &str) -> &'static str {
+fn redirect_response(endpoint: &str) -> &'static str {
     let location = format!("location: {endpoint}/v1/kv/k");
-    String::leak(format!(
-        "HTTP/1.1 307 Temporary Redirect\r\n{location}\r\ncontent-length: 0\r\n\r\n"
-    ))
+    String::leak(format!("HTTP/1.1 307 Temporary Redirect\r\n{location}\r\ncontent-length: 0\r\n\r\n"))
 }
 
 #[tokio::test]
 async fn a_redirect_is_followed_with_method_and_body() {
-    let leader = node(STORED).await;
-    let follower = node(redirect(&leader.endpoint)).await;
-    let other = node(STORED).await;
-    let stored = put(&client(&[&follower.endpoint, &other.endpoint])).await;
+    let leader = spawn_mock_node(STORED).await;
+    let follower = spawn_mock_node(redirect_response(&leader.endpoint)).await;
+    let other = spawn_mock_node(STORED).await;
+    let stored = put_test_key(&test_client(&[&follower.endpoint, &other.endpoint])).await;
     assert_eq!(stored.expect("it is stored").revision, 7);
     let counts = [&follower, &leader, &other].map(|node| node.requests.load(Ordering::Relaxed));
     assert_eq!(counts, [1, 1, 0]);
-    let (asked, sent) = (follower.last(), leader.last());
+    let (asked, sent) = (follower.last_request(), leader.last_request());
     assert!(asked.starts_with("PUT /v1/kv/k HTTP/1.1\r\n") && asked.ends_with("\r\n\r\nv"));
     let line = |text: &str| text.lines().next().map(str::to_owned);
     assert_eq!(line(&asked), line(&sent));
@@ -200,22 +197,22 @@ async fn a_redirect_is_followed_with_method_and_body() {
 }
 
 #[tokio::test]
-async fn a_redirect_that_leads_nowhere_was_not_applied() {
-    let down = nobody().await;
-    let follower = node(redirect(&down)).await;
-    let error = put(&client(&[&follower.endpoint])).await.expect_err("nobody leads");
+async fn redirect_to_an_unreachable_node_is_not_applied() {
+    let down = closed_endpoint().await;
+    let follower = spawn_mock_node(redirect_response(&down)).await;
+    let error = put_test_key(&test_client(&[&follower.endpoint])).await.expect_err("nobody leads");
     assert_eq!((error.outcome(), error.exit()), (Outcome::NotApplied, Exit::Unavailable));
     for strange in ["ftp://x", "/v1/kv/k", "http://u@x"] {
-        let follower = node(redirect(strange)).await;
-        let error = put(&client(&[&follower.endpoint])).await.expect_err(strange);
+        let follower = spawn_mock_node(redirect_response(strange)).await;
+        let error = put_test_key(&test_client(&[&follower.endpoint])).await.expect_err(strange);
         assert_eq!((error.outcome(), error.exit()), (Outcome::NotApplied, Exit::Unexpected));
     }
 }
 
 #[tokio::test]
 async fn no_reachable_node_means_not_applied() {
-    let (one, two) = (nobody().await, nobody().await);
-    let error = client(&[&one, &two]).delete(b"k", &Condition::Always).await;
+    let (one, two) = (closed_endpoint().await, closed_endpoint().await);
+    let error = test_client(&[&one, &two]).delete(b"k", &Condition::Always).await;
     let error = error.expect_err("nobody listens");
     assert_eq!((error.outcome(), error.exit()), (Outcome::NotApplied, Exit::Unavailable));
     let text = error.to_string();
@@ -223,51 +220,47 @@ async fn no_reachable_node_means_not_applied() {
 }
 
 #[tokio::test]
-async fn problems_keep_their_outcome() {
-    let unknown = node(problem("504 Gateway Timeout", "outcome-unknown", "unknown")).await;
-    let error = put(&client(&[&unknown.endpoint])).await.expect_err("a problem");
+async fn problem_responses_keep_their_outcome() {
+    let unknown = spawn_mock_node(problem_response("504 Gateway Timeout", "outcome-unknown", "unknown")).await;
+    let error = put_test_key(&test_client(&[&unknown.endpoint])).await.expect_err("a problem");
     assert_eq!((error.outcome(), error.exit()), (Outcome::Unknown, Exit::OutcomeUnknown));
-    let refused = problem("412 Precondition Failed", "precondition-failed", "not_applied");
-    let refused = node(refused).await;
-    let error = put(&client(&[&refused.endpoint])).await.expect_err("a problem");
+    let refused = problem_response("412 Precondition Failed", "precondition-failed", "not_applied");
+    let refused = spawn_mock_node(refused).await;
+    let error = put_test_key(&test_client(&[&refused.endpoint])).await.expect_err("a problem");
     assert_eq!(error.exit(), Exit::PreconditionFailed);
 }
 
 #[tokio::test]
-async fn a_missing_key_is_an_answer() {
-    let missing = node(problem("404 Not Found", "key-not-found", "not_applied")).await;
-    let read =
-        client(&[&missing.endpoint]).get(b"k", Consistency::Linearizable).await.expect("an answer");
+async fn missing_key_is_not_an_error() {
+    let missing = spawn_mock_node(problem_response("404 Not Found", "key-not-found", "not_applied")).await;
+    let read = test_client(&[&missing.endpoint]).get(b"k", Consistency::Linearizable).await.expect("an answer");
     assert_eq!(read.found, None);
 }
 
 #[tokio::test]
 async fn responses_of_other_servers_are_rejected() {
-    let other = node("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nhi").await;
-    let client = client(&[&other.endpoint]);
-    let error = put(&client).await;
+    let other = spawn_mock_node("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nhi").await;
+    let client = test_client(&[&other.endpoint]);
+    let error = put_test_key(&client).await;
     assert_eq!(error.expect_err("no revision").exit(), Exit::OutcomeUnknown);
-    assert_eq!(
-        client.get(b"k", Consistency::Linearizable).await.expect_err("no revision").exit(),
-        Exit::Unexpected
-    );
-    let moved = node("HTTP/1.1 302 Found\r\nlocation: /\r\ncontent-length: 0\r\n\r\n").await;
-    let error = self::client(&[&moved.endpoint]).get(b"k", Consistency::Linearizable).await;
+    assert_eq!(client.get(b"k", Consistency::Linearizable).await.expect_err("no revision").exit(), Exit::Unexpected);
+    let moved = spawn_mock_node("HTTP/1.1 302 Found\r\nlocation: /\r\ncontent-length: 0\r\n\r\n").await;
+    let error = test_client(&[&moved.endpoint]).get(b"k", Consistency::Linearizable).await;
     assert_eq!(error.expect_err("no problem").exit(), Exit::Unexpected);
 }
 
 #[test]
-fn targets_carry_the_timeout() {
+fn request_urls_carry_the_timeout() {
     let timeout = Some(Duration::from_millis(1_500));
-    let target = |target: &str| Call::new(Method::GET, target.to_owned()).full_target(timeout);
+    let target = |target: &str| ApiRequest::new(Method::GET, target.to_owned()).target_with_timeout(timeout);
     assert_eq!(target("/v1/kv/a"), "/v1/kv/a?timeout=1500ms");
     assert_eq!(target("/v1/kv?key64=Lg"), "/v1/kv?key64=Lg&timeout=1500ms");
     let left = Some(Duration::from_micros(1_499_001));
-    assert_eq!(Call::new(Method::GET, "/".to_owned()).full_target(left), "/?timeout=1500ms");
+    assert_eq!(ApiRequest::new(Method::GET, "/".to_owned()).target_with_timeout(left), "/?timeout=1500ms");
 }
 
 #[test]
-fn endpoints_are_hosts_and_ports() {
+fn endpoints_parse_as_host_and_port() {
     for (text, expected) in [
         ("http://a:7301/", "http://a:7301"),
         ("HTTP://a:7301", "http://a:7301"),
@@ -277,16 +270,16 @@ fn endpoints_are_hosts_and_ports() {
         ("a:80", "http://a:80"),
         ("[::1]:7301", "http://[::1]:7301"),
     ] {
-        assert_eq!(endpoint(text, "http").expect(text), expected);
+        assert_eq!(parse_endpoint(text, "http").expect(text), expected);
     }
     for bad in ["a", "http://", "http://a/b", "http://u@a", "a:x", "::1", ":7301", ""] {
-        let error = endpoint(bad, "http").expect_err(bad);
+        let error = parse_endpoint(bad, "http").expect_err(bad);
         assert_eq!(error.exit(), Exit::Usage, "{bad}");
     }
 }
 
 #[test]
-fn a_text_may_name_several_endpoints() {
+fn one_string_may_list_several_endpoints() {
     let client = |texts: &[&str]| {
         let texts: Vec<_> = texts.iter().map(|text| (*text).to_owned()).collect();
         Client::new(&texts, None).map(|client| client.endpoints().join(" "))
@@ -300,27 +293,27 @@ fn a_text_may_name_several_endpoints() {
 }
 
 /// Returns an answer with this JSON.
-fn json(body: &str) -> &'static str {
+fn json_response(body: &str) -> &'static str {
     String::leak(format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len()))
 }
 
 #[tokio::test]
 async fn transfer_names_shard_in_path_and_node_in_body() {
-    let node = node(json(r#"{"shard":3,"leader":2}"#)).await;
-    let answer = client(&[&node.endpoint]).transfer_leader(3, 2).await.expect("an answer");
-    assert_eq!((answer.shard, answer.leader), (3, 2));
-    let heard = node.last();
+    let node = spawn_mock_node(json_response(r#"{"shard":3,"leader":2}"#)).await;
+    let response = test_client(&[&node.endpoint]).transfer_leader(3, 2).await.expect("an answer");
+    assert_eq!((response.shard, response.leader), (3, 2));
+    let heard = node.last_request();
     assert!(heard.starts_with("POST /v1/shards/3/transfer-leader HTTP/1.1\r\n"), "{heard}");
     assert!(heard.contains("content-type: application/json\r\n"), "{heard}");
     assert!(heard.ends_with("\r\n\r\n{\"to\":2}"), "{heard}");
 }
 
 #[tokio::test]
-async fn a_snapshot_names_the_shard_in_the_path() {
-    let node = node(json(r#"{"shard":3,"node":1,"index":70}"#)).await;
-    let answer = client(&[&node.endpoint]).snapshot(3).await.expect("an answer");
-    assert_eq!((answer.shard, answer.node, answer.index), (3, 1, 70));
-    let heard = node.last();
+async fn snapshot_request_names_the_shard_in_the_path() {
+    let node = spawn_mock_node(json_response(r#"{"shard":3,"node":1,"index":70}"#)).await;
+    let response = test_client(&[&node.endpoint]).snapshot(3).await.expect("an answer");
+    assert_eq!((response.shard, response.node, response.index), (3, 1, 70));
+    let heard = node.last_request();
     assert!(heard.starts_with("POST /v1/shards/3/snapshot HTTP/1.1\r\n"), "{heard}");
 }
 
@@ -332,12 +325,12 @@ async fn shard_errors_have_their_exit_codes() {
         ("409 Conflict", "transfer-refused", Exit::Refused),
         ("503 Service Unavailable", "no-leader", Exit::Unavailable),
     ] {
-        let refuses = node(problem(status, code, "not_applied")).await;
-        let error = client(&[&refuses.endpoint]).transfer_leader(9, 9).await;
+        let refuses = spawn_mock_node(problem_response(status, code, "not_applied")).await;
+        let error = test_client(&[&refuses.endpoint]).transfer_leader(9, 9).await;
         assert_eq!(error.expect_err(code).exit(), exit, "{code}");
     }
-    let silent = node(SILENCE).await;
-    let error = client(&[&silent.endpoint]).transfer_leader(1, 2).await.expect_err("no answer");
+    let silent = spawn_mock_node(SILENCE).await;
+    let error = test_client(&[&silent.endpoint]).transfer_leader(1, 2).await.expect_err("no answer");
     assert_eq!(error.exit(), Exit::OutcomeUnknown);
 }
 
@@ -367,20 +360,20 @@ fn every_call_has_an_example() {
 }
 
 #[tokio::test]
-async fn a_time_to_live_is_a_duration() {
-    let node = node(STORED).await;
-    let client = client(&[&node.endpoint]);
+async fn ttl_is_sent_as_a_duration() {
+    let node = spawn_mock_node(STORED).await;
+    let client = test_client(&[&node.endpoint]);
     for (ttl, asked) in [(60_000_000, "1m"), (1_500_000, "1500ms"), (1, "1ms")] {
         let ttl = Duration::from_micros(ttl);
         client.put(b"k", "v".into(), ttl, &Condition::Always).await.expect("it is stored");
-        let heard = node.last();
+        let heard = node.last_request();
         assert!(heard.starts_with(&format!("PUT /v1/kv/k?ttl={asked} ")), "{heard}");
     }
 }
 
 #[test]
 fn all_errors_convert_and_give_advice() {
-    fn fails(how: u32) -> Result<(), Error> {
+    fn provoke_error(how: u32) -> Result<(), Error> {
         match how {
             0 => drop(Client::new(&["x".to_owned()], None)?),
             1 => drop(token::Token::read(std::path::Path::new("/nowhere"))?),
@@ -388,10 +381,8 @@ fn all_errors_convert_and_give_advice() {
         }
         Ok(())
     }
-    for (how, words) in
-        [(0, "next   --endpoint"), (1, "/nowhere"), (2, "\"soon\" is not a duration")]
-    {
-        let error: Box<dyn std::error::Error + Send + Sync> = fails(how).expect_err(words).into();
+    for (how, words) in [(0, "next   --endpoint"), (1, "/nowhere"), (2, "\"soon\" is not a duration")] {
+        let error: Box<dyn std::error::Error + Send + Sync> = provoke_error(how).expect_err(words).into();
         assert!(format!("{error:?}").contains(words), "{error:?}");
     }
 }

@@ -12,7 +12,7 @@ use crate::client::kv::Condition;
 use crate::client::kv::Level::{self, Linearizable};
 use crate::client::{Client, ClientError};
 
-async fn calls(client: &Client, ttl_ms: Option<u64>) -> Result<i64, ClientError> {
+async fn make_0_1_calls(client: &Client, ttl_ms: Option<u64>) -> Result<i64, ClientError> {
     client.put(b"k", "v".into(), None, &Condition::Always).await?;
     client.put(b"k", "v".into(), Some(60_000), &Condition::Absent).await?;
     let stored = client.put(b"k", Bytes::new(), ttl_ms, &Condition::Always).await?;
@@ -34,27 +34,31 @@ async fn calls(client: &Client, ttl_ms: Option<u64>) -> Result<i64, ClientError>
     Ok(client.increment(b"n", &request, &Condition::Always).await?.answer.value.0)
 }
 
-fn judge(error: &ClientError) -> Outcome {
+fn outcome_of_error(error: &ClientError) -> Outcome {
     match error {
         ClientError::Problem { problem, .. } => problem.outcome,
         ClientError::BadEndpoint { .. } | ClientError::Unreachable { .. } => Outcome::NotApplied,
         ClientError::NoAnswer { mutates, .. } | ClientError::Strange { mutates, .. } => {
-            if *mutates { Outcome::Unknown } else { Outcome::NotApplied }
+            if *mutates {
+                Outcome::Unknown
+            } else {
+                Outcome::NotApplied
+            }
         }
     }
 }
 
 #[tokio::test]
-async fn it_compiles_and_asks_for_the_same() {
+async fn program_for_0_1_compiles_and_sends_the_same_requests() {
     let endpoints = ["http://127.0.0.1:1".to_owned()];
     let client = Client::new(&endpoints, None).expect("a good endpoint").routed();
-    let error = calls(&client, Some(1)).await.expect_err("nobody listens there");
-    assert_eq!(judge(&error), error.outcome());
+    let error = make_0_1_calls(&client, Some(1)).await.expect_err("nobody listens there");
+    assert_eq!(outcome_of_error(&error), error.outcome());
 
-    let node = super::node(super::STORED).await;
-    let client = super::client(&[&node.endpoint]);
+    let node = super::spawn_mock_node(super::STORED).await;
+    let client = super::test_client(&[&node.endpoint]);
     let stored = client.put(b"k", "v".into(), Some(90_000), &Condition::Always).await;
-    assert!(stored.is_ok() && node.last().starts_with("PUT /v1/kv/k?ttl=90s "));
+    assert!(stored.is_ok() && node.last_request().starts_with("PUT /v1/kv/k?ttl=90s "));
 }
 
 #[expect(dead_code, reason = "it is compiled; today's examples are run")]
@@ -83,7 +87,7 @@ mod compare_and_swap {
     use crate::client::kv::{Condition, Level};
     use crate::client::{Client, ClientError};
 
-    async fn try_to_add(client: &Client, key: &[u8], item: &str) -> Result<String, ClientError> {
+    async fn try_add_to_set(client: &Client, key: &[u8], item: &str) -> Result<String, ClientError> {
         let found = client.get(key, Level::Linearizable).await?.found;
         let (set, unchanged) = match found {
             Some(found) => {
@@ -100,7 +104,7 @@ mod compare_and_swap {
         Ok(larger)
     }
 
-    fn may_be_repeated(error: &ClientError) -> bool {
+    fn should_retry(error: &ClientError) -> bool {
         match error {
             ClientError::Problem { problem, .. } => {
                 problem.code == code::PRECONDITION_FAILED
@@ -136,15 +140,10 @@ mod read_your_writes {
 
     /// The newest response metadata of each slot that this client wrote to.
     #[derive(Default)]
-    struct Session(Vec<(u16, Facts)>);
+    struct LegacyClientSession(Vec<(u16, Facts)>);
 
-    impl Session {
-        async fn put(
-            &mut self,
-            client: &Client,
-            key: &[u8],
-            value: Bytes,
-        ) -> Result<(), ClientError> {
+    impl LegacyClientSession {
+        async fn put(&mut self, client: &Client, key: &[u8], value: Bytes) -> Result<(), ClientError> {
             let facts = client.put(key, value, None, &Condition::Always).await?.facts;
             let slot = slot::of(key);
             self.0.retain(|(known, _)| *known != slot);
@@ -157,7 +156,7 @@ mod read_your_writes {
             let min_revision = written.map(|(_, known)| known.applied);
             let stale = Level::Stale { max_staleness_ms: Some(1_000), min_revision };
             if let Ok(read) = client.get(key, stale).await
-                && self.covers(&read.facts)
+                && self.reflects_own_writes(&read.facts)
             {
                 return Ok(read.found.map(|found| found.value));
             }
@@ -165,7 +164,7 @@ mod read_your_writes {
             Ok(read.found.map(|found| found.value))
         }
 
-        fn covers(&self, facts: &Facts) -> bool {
+        fn reflects_own_writes(&self, facts: &Facts) -> bool {
             let written = self.0.iter().filter(|(_, known)| known.shard == facts.shard);
             written.map(|(_, known)| known.applied).all(|applied| applied <= facts.applied)
         }

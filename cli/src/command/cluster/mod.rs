@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use self::survey::survey;
-use super::change::follow;
-use super::error::CommandError;
-use super::stderr::say;
+use self::survey::survey_cluster;
+use super::change::wait_for_operation;
+use super::error::CliError;
+use super::stderr::print_stderr;
 use crate::api::cluster::{InitRequest, POLICIES, REPLICAS_DEFAULT, SHARDS_DEFAULT, Warning};
 use crate::api::membership::State;
 use crate::client::Client;
-use crate::output::Output;
-use crate::output::membership::Membership;
-use crate::output::report::Verdict;
+use crate::output::CliOutput;
+use crate::output::membership::MembershipOutput;
+use crate::output::report::ClusterHealthVerdict;
 
 pub mod survey;
 mod wait;
@@ -33,7 +33,7 @@ Inspection works with nodes down and without a quorum: each node reports its loc
 
 /// The commands about the whole cluster.
 #[derive(Clone, Debug, clap::Subcommand)]
-pub enum Cluster {
+pub enum ClusterSubcommand {
     /// Bootstrap a cluster from running, uninitialised nodes
     #[command(long_about = INIT_HELP)]
     Init {
@@ -75,24 +75,24 @@ pub enum Cluster {
     },
     /// Wait until the cluster is healthy, or every shard has a leader
     #[command(long_about = wait::HELP)]
-    Wait(wait::Wait),
+    Wait(wait::ClusterWaitCliArgs),
 }
 
-impl Cluster {
-    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<Output, CommandError> {
+impl ClusterSubcommand {
+    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliOutput, CliError> {
         match self {
             Self::Init { nodes, shards, replicas, eviction: policy } => {
                 let count = nodes.len();
                 let answer = client.init(&InitRequest { nodes, shards, replicas }).await?;
                 if policy.is_some() {
-                    eviction(client, policy, quiet).await?;
+                    get_or_set_eviction(client, policy, quiet).await?;
                 }
-                Ok(Output::Founded { answer, count })
+                Ok(CliOutput::Bootstrapped { answer, count })
             }
-            Self::Status => status(client).await,
-            Self::Topology => Ok(Output::Topology(survey(client).await?)),
-            Self::History { operation, wait } => history(client, operation, wait, quiet).await,
-            Self::Eviction { policy } => eviction(client, policy, quiet).await,
+            Self::Status => show_cluster_status(client).await,
+            Self::Topology => Ok(CliOutput::Topology(survey_cluster(client).await?)),
+            Self::History { operation, wait } => show_membership_history(client, operation, wait, quiet).await,
+            Self::Eviction { policy } => get_or_set_eviction(client, policy, quiet).await,
             Self::Wait(command) => Ok(command.run(client).await?),
         }
     }
@@ -112,11 +112,7 @@ closest to expiry. The volatile policies evict only keys with a TTL.
 
 Nothing is evicted unless the nodes have a limit: see --memory-limit in `steadfast start --help`.";
 
-async fn eviction(
-    client: &Client,
-    policy: Option<String>,
-    quiet: bool,
-) -> Result<Output, CommandError> {
+async fn get_or_set_eviction(client: &Client, policy: Option<String>, quiet: bool) -> Result<CliOutput, CliError> {
     let eviction = match policy {
         Some(policy) => client.set_eviction(&policy).await?,
         None => client.eviction().await?,
@@ -126,9 +122,9 @@ async fn eviction(
         let warnings = client.warnings().await.unwrap_or_default();
         let codes = [Warning::NO_MEMORY_LIMIT, Warning::UNEVEN_MEMORY];
         let of_limits = warnings.iter().filter(|warning| codes.contains(&&*warning.code));
-        of_limits.for_each(|warning| say(&warning.to_string()));
+        of_limits.for_each(|warning| print_stderr(&warning.to_string()));
     }
-    Ok(Output::Eviction(eviction))
+    Ok(CliOutput::Eviction(eviction))
 }
 
 const HISTORY_HELP: &str = "\
@@ -144,31 +140,31 @@ Examples:
 Running operations and the last 100 finished ones are kept. Any node can respond, even without a
 quorum.";
 
-async fn history(
+async fn show_membership_history(
     client: &Client,
     id: Option<u64>,
     wait: bool,
     quiet: bool,
-) -> Result<Output, CommandError> {
+) -> Result<CliOutput, CliError> {
     let Some(id) = id else {
         let mut operations = client.operations().await?;
         while let Some(at) = operations.iter().position(|it| it.state == State::Running)
             && wait
         {
-            let operation = follow(client, operations.swap_remove(at), quiet).await;
+            let operation = wait_for_operation(client, operations.swap_remove(at), quiet).await;
             if operation.state == State::Running {
-                return Ok(Output::Membership(Membership::Asked { operation, waited: true }));
+                return Ok(CliOutput::Membership(MembershipOutput::Started { operation, waited: true }));
             }
             operations = client.operations().await?;
         }
-        return Ok(Output::Membership(Membership::History(operations)));
+        return Ok(CliOutput::Membership(MembershipOutput::History(operations)));
     };
     let operation = client.operation(id).await?;
-    Ok(Output::Membership(if wait {
-        let operation = follow(client, operation, quiet).await;
-        Membership::Asked { operation, waited: true }
+    Ok(CliOutput::Membership(if wait {
+        let operation = wait_for_operation(client, operation, quiet).await;
+        MembershipOutput::Started { operation, waited: true }
     } else {
-        Membership::History(vec![operation])
+        MembershipOutput::History(vec![operation])
     }))
 }
 
@@ -203,22 +199,22 @@ and without a quorum. A node counts only once its replicas have caught up. Exits
 cluster is healthy; warnings do not change that.";
 
 /// How long a shard may be leaderless before that is reported: a leadership transfer takes a moment.
-const HANDOVER_MAX: Duration = Duration::from_millis(500);
+const LEADERLESS_GRACE: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-async fn status(client: &Client) -> Result<Output, CommandError> {
+async fn show_cluster_status(client: &Client) -> Result<CliOutput, CliError> {
     let started = Instant::now();
-    let mut report = survey(client).await?;
-    while report.verdict == Verdict::Unavailable && started.elapsed() < HANDOVER_MAX {
+    let mut report = survey_cluster(client).await?;
+    while report.verdict == ClusterHealthVerdict::Unavailable && started.elapsed() < LEADERLESS_GRACE {
         sleep(POLL_INTERVAL).await;
-        report = survey(client).await?;
+        report = survey_cluster(client).await?;
     }
     if let Some(endpoint) = &report.newest {
         // Optional: they only add reasons to the report, and older nodes have none.
         let operations = client.operations_at(endpoint).await.unwrap_or_default();
-        report.add_operations(&operations);
+        report.add_operation_notices(&operations);
     }
-    Ok(Output::Status(report))
+    Ok(CliOutput::Status(report))
 }
 
 const TOPOLOGY_HELP: &str = "\

@@ -10,24 +10,23 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::api::cluster::{ClusterView, ShardsView};
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
-use crate::output::report::{EndpointReport, Report};
+use crate::output::report::{ClusterReport, EndpointReport};
 
 /// Maximum nodes to ask. A cluster has no more.
 const NODES_MAX: usize = 100;
 
-/// Time in which nodes notice that one of them has died.
-const NOTICE_TIME: Duration = Duration::from_millis(200);
+const FAILURE_DETECTION_TIME: Duration = Duration::from_millis(200);
 
 /// How long a survey waits for endpoints, where that is less than the client's timeout.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Patience {
+pub(super) struct SurveyTimeouts {
     /// For the first response.
     pub(super) first: Duration,
     /// For the others, once a node has responded: it can speak for them.
     pub(super) others: Duration,
 }
 
-type Views = BTreeMap<String, Result<ClusterView, ClientError>>;
+type ViewsByEndpoint = BTreeMap<String, Result<ClusterView, ClientError>>;
 
 /// Asks every endpoint of `client`, and every node that those name.
 ///
@@ -35,71 +34,68 @@ type Views = BTreeMap<String, Result<ClusterView, ClientError>>;
 /// but unreachable from here.
 ///
 /// A node that rejects the token is up, so that is the error if no other responded.
-pub(crate) async fn survey(client: &Client) -> Result<Report, ClientError> {
-    survey_within(client, None).await
+pub(crate) async fn survey_cluster(client: &Client) -> Result<ClusterReport, ClientError> {
+    survey_with_timeouts(client, None).await
 }
 
-/// Like [`survey`], but gives up on endpoints that are slower than `patience` allows.
-pub(super) async fn survey_within(
+/// Like [`survey_cluster`], but gives up on endpoints that exceed the timeouts.
+pub(super) async fn survey_with_timeouts(
     client: &Client,
-    patience: Option<Patience>,
-) -> Result<Report, ClientError> {
-    let mut known = Views::new();
+    timeout: Option<SurveyTimeouts>,
+) -> Result<ClusterReport, ClientError> {
+    let mut known = ViewsByEndpoint::new();
     let mut next: BTreeSet<String> = client.endpoints().iter().cloned().collect();
     // Once for the endpoints given, once for those that they name.
     for _ in 0..2 {
         let has_view = known.values().any(Result::is_ok);
-        let patience =
-            patience.map(|it| if has_view { Patience { first: it.others, ..it } } else { it });
-        known.extend(views(client, &next, patience).await);
-        next = named_by(&known).filter(|endpoint| !known.contains_key(endpoint)).collect();
+        let timeout = timeout.map(|it| if has_view { SurveyTimeouts { first: it.others, ..it } } else { it });
+        known.extend(fetch_cluster_views(client, &next, timeout).await);
+        next = advertised_endpoints(&known).filter(|endpoint| !known.contains_key(endpoint)).collect();
     }
-    let answered: BTreeSet<String> = known
-        .iter()
-        .filter(|(_, view)| view.is_ok())
-        .map(|(endpoint, _)| endpoint.clone())
-        .collect();
-    let locked_out = |view: &Result<_, ClientError>| {
-        view.as_ref().is_err_and(|error| error.exit() == Exit::NotAuthorised)
-    };
+    let answered: BTreeSet<String> =
+        known.iter().filter(|(_, view)| view.is_ok()).map(|(endpoint, _)| endpoint.clone()).collect();
+    let locked_out =
+        |view: &Result<_, ClientError>| view.as_ref().is_err_and(|error| error.exit() == Exit::NotAuthorised);
     if answered.is_empty()
-        && let Some(Err(error)) =
-            known.extract_if(.., |_, view| locked_out(view)).map(|it| it.1).next()
+        && let Some(Err(error)) = known.extract_if(.., |_, view| locked_out(view)).map(|it| it.1).next()
     {
         return Err(error);
     }
     let mut heard = Vec::new();
-    if misses_somebody(&known) {
-        sleep(NOTICE_TIME).await;
-        known.extend(views(client, &answered, patience).await);
-        let deadline = patience.map(|it| Instant::now() + it.first);
-        heard = join_all(answered.iter().map(|it| until(deadline, client.shards(it)))).await;
+    if has_unresponsive_node(&known) {
+        sleep(FAILURE_DETECTION_TIME).await;
+        known.extend(fetch_cluster_views(client, &answered, timeout).await);
+        let deadline = timeout.map(|it| Instant::now() + it.first);
+        heard = join_all(answered.iter().map(|it| with_optional_deadline(deadline, client.shards(it)))).await;
     }
     let heard: Vec<ShardsView> = heard.into_iter().flatten().flatten().collect();
-    Ok(Report::with_peer_reports(witnesses(known), &heard))
+    Ok(ClusterReport::with_peer_reports(to_endpoint_reports(known), &heard))
 }
 
-/// Whether a node is listed that did not answer.
-fn misses_somebody(known: &Views) -> bool {
+fn has_unresponsive_node(known: &ViewsByEndpoint) -> bool {
     let views: Vec<_> = known.values().flatten().collect();
     let answered = |id: u32| views.iter().any(|view| view.node == Some(id));
     views.iter().flat_map(|view| &view.nodes).any(|node| !answered(node.id))
 }
 
-fn witnesses(known: Views) -> Vec<EndpointReport> {
+fn to_endpoint_reports(known: ViewsByEndpoint) -> Vec<EndpointReport> {
     let witness = |(endpoint, view): (String, Result<_, _>)| EndpointReport {
         endpoint,
-        view: view.map_err(|error| why(&error)),
+        view: view.map_err(|error| failure_reason(&error)),
     };
     known.into_iter().map(witness).collect()
 }
 
-/// Asks these endpoints at the same time. The answers are in the order of the endpoints.
-pub async fn ask(client: &Client, endpoints: &BTreeSet<String>) -> Vec<EndpointReport> {
-    witnesses(views(client, endpoints, None).await)
+/// Queries the endpoints concurrently. The reports are in the order of the endpoints.
+pub async fn fetch_endpoint_reports(client: &Client, endpoints: &BTreeSet<String>) -> Vec<EndpointReport> {
+    to_endpoint_reports(fetch_cluster_views(client, endpoints, None).await)
 }
 
-async fn views(client: &Client, endpoints: &BTreeSet<String>, patience: Option<Patience>) -> Views {
+async fn fetch_cluster_views(
+    client: &Client,
+    endpoints: &BTreeSet<String>,
+    timeout: Option<SurveyTimeouts>,
+) -> ViewsByEndpoint {
     let mut calls = JoinSet::new();
     for endpoint in endpoints.iter().take(NODES_MAX).cloned() {
         let client = client.clone();
@@ -112,20 +108,19 @@ async fn views(client: &Client, endpoints: &BTreeSet<String>, patience: Option<P
         let (endpoint, why) = (endpoint.clone(), "no response in time".to_owned());
         (endpoint.clone(), Err(ClientError::NoAnswer { endpoint, why, mutates: false }))
     };
-    let mut views: Views = endpoints.iter().take(NODES_MAX).map(late).collect();
-    let mut deadline = patience.map(|it| Instant::now() + it.first);
-    while let Some(Some(done)) = until(deadline, calls.join_next()).await {
+    let mut views: ViewsByEndpoint = endpoints.iter().take(NODES_MAX).map(late).collect();
+    let mut deadline = timeout.map(|it| Instant::now() + it.first);
+    while let Some(Some(done)) = with_optional_deadline(deadline, calls.join_next()).await {
         let (endpoint, view) = done.expect("a request does not panic");
         if view.is_ok() {
-            deadline = deadline.min(patience.map(|it| Instant::now() + it.others));
+            deadline = deadline.min(timeout.map(|it| Instant::now() + it.others));
         }
         views.insert(endpoint, view);
     }
     views
 }
 
-/// Runs `work` until the deadline, if there is one.
-async fn until<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
+async fn with_optional_deadline<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
     match deadline {
         Some(deadline) => timeout_at(deadline, work).await.ok(),
         None => Some(work.await),
@@ -133,17 +128,14 @@ async fn until<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> O
 }
 
 /// Returns why an endpoint did not respond, without its name.
-fn why(error: &ClientError) -> String {
+fn failure_reason(error: &ClientError) -> String {
     match error {
-        ClientError::Unreachable { tried } => {
-            tried.iter().map(|(_, why)| why.as_str()).collect::<Vec<_>>().join(", ")
-        }
+        ClientError::Unreachable { tried } => tried.iter().map(|(_, why)| why.as_str()).collect::<Vec<_>>().join(", "),
         ClientError::NoAnswer { why, .. } | ClientError::Strange { why, .. } => why.clone(),
         ClientError::BadEndpoint { .. } | ClientError::Problem { .. } => error.to_string(),
     }
 }
 
-/// Returns the client addresses that the nodes advertise.
-fn named_by(known: &Views) -> impl Iterator<Item = String> {
+fn advertised_endpoints(known: &ViewsByEndpoint) -> impl Iterator<Item = String> {
     known.values().flatten().flat_map(|view| &view.nodes).filter_map(|node| node.http.clone())
 }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::survey::{Patience, survey_within};
+use super::survey::{SurveyTimeouts, survey_with_timeouts};
 use crate::client::{Client, ClientError};
-use crate::command::args::wait_time;
-use crate::output::Output;
-use crate::output::report::{EndpointReport, Goal, Report};
+use crate::command::args::parse_wait_duration;
+use crate::output::CliOutput;
+use crate::output::report::{ClusterReport, EndpointReport, WaitGoal};
 
 pub(super) const HELP: &str = "\
 Waits until the cluster is healthy, or every shard has a leader.
@@ -31,44 +31,41 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug, clap::Args)]
-pub struct Wait {
+pub struct ClusterWaitCliArgs {
     /// Condition to wait for
     #[arg(long = "for", value_name = "GOAL", default_value = "healthy")]
-    goal: Goal,
+    goal: WaitGoal,
 
     /// How long to wait, such as 30s or 10m
     // It takes the place of the client's option of this name, which bounds one request.
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = wait_time)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_wait_duration)]
     timeout: Duration,
 }
 
-impl Wait {
-    pub(super) async fn run(self, client: &Client) -> Result<Output, ClientError> {
+impl ClusterWaitCliArgs {
+    pub(super) async fn run(self, client: &Client) -> Result<CliOutput, ClientError> {
         let started = Instant::now();
         let deadline = started + self.timeout;
-        let mut report = nothing_seen(client);
+        let mut report = empty_report(client);
         // The client's timeout is that of the whole wait, which one silent address would use up.
         let others = STRAGGLER_TIMEOUT.min(self.timeout / 5);
-        let patience = Some(Patience { first: RESPONSE_TIMEOUT, others });
+        let timeout = Some(SurveyTimeouts { first: RESPONSE_TIMEOUT, others });
         loop {
-            let Ok(seen) = timeout_at(deadline, survey_within(client, patience)).await else {
+            let Ok(seen) = timeout_at(deadline, survey_with_timeouts(client, timeout)).await else {
                 break;
             };
             report = seen?;
-            if report.meets(self.goal) || deadline <= Instant::now() + POLL_INTERVAL {
+            if report.meets_goal(self.goal) || deadline <= Instant::now() + POLL_INTERVAL {
                 break;
             }
             sleep(POLL_INTERVAL).await;
         }
-        Ok(Output::Waited { goal: self.goal, waited: started.elapsed(), report })
+        Ok(CliOutput::Waited { goal: self.goal, waited: started.elapsed(), report })
     }
 }
 
-/// Returns what is known before anyone answered.
-fn nothing_seen(client: &Client) -> Report {
-    let silent = |endpoint: &String| EndpointReport {
-        endpoint: endpoint.clone(),
-        view: Err("no response in time".to_owned()),
-    };
-    Report::of(client.endpoints().iter().map(silent).collect())
+fn empty_report(client: &Client) -> ClusterReport {
+    let silent =
+        |endpoint: &String| EndpointReport { endpoint: endpoint.clone(), view: Err("no response in time".to_owned()) };
+    ClusterReport::from_endpoint_reports(client.endpoints().iter().map(silent).collect())
 }

@@ -2,24 +2,24 @@
 
 use std::io;
 
-use crate::command::error::CommandError;
+use crate::command::error::CliError;
 
 /// Longest line: more than any key and value take.
 pub(super) const LINE_BYTES_MAX: u64 = 8 << 20;
 
 #[derive(Debug)]
-pub(super) struct ParseError {
+pub(super) struct ImportParseError {
     line: u64,
     why: String,
     fix: String,
 }
 
-impl ParseError {
+impl ImportParseError {
     pub(super) fn new(line: u64, why: &str, fix: &str) -> Self {
         Self { line, why: why.to_owned(), fix: fix.to_owned() }
     }
 
-    pub(super) fn of_key(line: u64, why: &str) -> Self {
+    pub(super) fn invalid_key(line: u64, why: &str) -> Self {
         Self::new(line, why, "correct the line and import the file again")
     }
 
@@ -29,16 +29,16 @@ impl ParseError {
         Self::new(line, "it is not in UTF-8", fix)
     }
 
-    pub(super) fn unreadable(line: u64, error: &io::Error) -> Self {
+    pub(super) fn from_io_error(line: u64, error: &io::Error) -> Self {
         Self::new(line, &error.to_string(), "check the file")
     }
 
-    pub(super) fn of(self, name: &str) -> CommandError {
+    pub(super) fn into_command_error(self, name: &str) -> CliError {
         let Self { line, why, fix } = self;
-        unusable(name, &format!("line {line}: {why}"), &fix)
+        unusable_source_error(name, &format!("line {line}: {why}"), &fix)
     }
 }
 
-pub(super) fn unusable(name: &str, why: &str, advice: &str) -> CommandError {
-    CommandError::usage(format!("{name}: {why}"), advice)
+pub(super) fn unusable_source_error(name: &str, why: &str, advice: &str) -> CliError {
+    CliError::usage(format!("{name}: {why}"), advice)
 }

@@ -9,24 +9,23 @@ use tokio::time::{Instant, sleep};
 use crate::api::cluster::Warning;
 use crate::client::Client;
 
-/// How long a full node may take to evict: it asks the leaders for room once a second.
+/// How long a full node may take to evict: it requests evictions from the leaders once a second.
 const EVICTION_DELAY_MAX: Duration = Duration::from_millis(2_500);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A node may evict once less than 1/N of its limit is free.
-const FREE_PART: u64 = 32;
+const FREE_MEMORY_DIVISOR: u64 = 32;
 
-/// Returns the warning about keys that recent imports have displaced, if there is one.
-pub(super) async fn warning(client: &Client) -> Option<Warning> {
-    find(client, Warning::IMPORT_EVICTED).await
+pub(super) async fn import_eviction_warning(client: &Client) -> Option<Warning> {
+    find_warning(client, Warning::IMPORT_EVICTED).await
 }
 
 /// Returns that warning if it has changed since `before`. Waits for it if memory is short.
-pub(super) async fn since(client: &Client, before: Option<&Warning>) -> Option<Warning> {
+pub(super) async fn new_eviction_warning(client: &Client, before: Option<&Warning>) -> Option<Warning> {
     let deadline = Instant::now() + EVICTION_DELAY_MAX;
     loop {
         // First, because eviction ends the shortage.
-        let is_short = is_memory_short(client).await;
-        let changed = warning(client).await.filter(|now| Some(now) != before);
+        let is_short = is_memory_low(client).await;
+        let changed = import_eviction_warning(client).await.filter(|now| Some(now) != before);
         if changed.is_some() || !is_short || deadline <= Instant::now() {
             return changed;
         }
@@ -34,14 +33,12 @@ pub(super) async fn since(client: &Client, before: Option<&Warning>) -> Option<W
     }
 }
 
-async fn is_memory_short(client: &Client) -> bool {
-    let Ok(cache) = client.any_cache().await else { return false };
-    let is_full =
-        cache.memory_bytes_max.is_some_and(|max| max - max / FREE_PART < cache.memory_bytes);
-    cache.policy != "noeviction"
-        && (is_full || find(client, Warning::UNEVEN_MEMORY).await.is_some())
+async fn is_memory_low(client: &Client) -> bool {
+    let Ok(cache) = client.cache_stats_from_any_node().await else { return false };
+    let is_full = cache.memory_bytes_max.is_some_and(|max| max - max / FREE_MEMORY_DIVISOR < cache.memory_bytes);
+    cache.policy != "noeviction" && (is_full || find_warning(client, Warning::UNEVEN_MEMORY).await.is_some())
 }
 
-async fn find(client: &Client, code: &str) -> Option<Warning> {
+async fn find_warning(client: &Client, code: &str) -> Option<Warning> {
     client.warnings().await.ok()?.into_iter().find(|warning| warning.code == code)
 }

@@ -12,25 +12,25 @@ use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
 
-use self::error::unusable;
-use self::progress::{Progress, ProgressFile};
-use self::redis::server::Server;
-use self::source::{GZIP, Source, unpacked};
-use super::error::CommandError;
-use super::stderr::{progress_bar, say};
+use self::checkpoint::{CheckpointFile, ImportCheckpoint};
+use self::error::unusable_source_error;
+use self::redis::server::RedisServerScanner;
+use self::source::{GZIP_MAGIC, ImportSource, decompress_if_gzip};
+use super::error::CliError;
+use super::stderr::{print_stderr, progress_bar};
 use super::text;
 use crate::api::bulk::{ImportAnswer, Line};
 use crate::client::{Client, ClientError};
-use crate::output::Output;
-use crate::output::data::Data;
+use crate::output::CliOutput;
+use crate::output::data::KeyCommandOutput;
 
+mod checkpoint;
+mod csv_keys;
 mod error;
 mod evictions;
-mod objects;
-mod progress;
+mod json_keys;
 mod redis;
 mod source;
-mod table;
 #[cfg(test)]
 mod tests;
 
@@ -61,17 +61,17 @@ Exits with 10 if keys were skipped, 6 if the import stopped and nothing after th
 imported (a Redis key is one or more lines), and 7 if some of it may have been. --resume resends
 that part, overwriting any later writes to those keys.";
 
-const PART_LINES_MAX: u64 = 8_192;
+const REQUEST_LINES_MAX: u64 = 8_192;
 /// Bytes past which a request gets no more lines.
-const PART_BYTES_MAX: usize = 4 << 20;
+const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// How much of a file's end must hold its last line, if that is the end mark.
-const END_BYTES_MAX: u64 = 4 << 10;
-const BAR_OF_BYTES: &str =
+const END_MARKER_BYTES_MAX: u64 = 4 << 10;
+const FILE_BAR_TEMPLATE: &str =
     "  {prefix}[{bar:30}] {binary_bytes}/{binary_total_bytes}  {binary_bytes_per_sec}  {eta}";
-const BAR_OF_KEYS: &str = "  [{bar:30}] {human_pos}/{human_len} keys  {per_sec}  {eta}";
+const SERVER_BAR_TEMPLATE: &str = "  [{bar:30}] {human_pos}/{human_len} keys  {per_sec}  {eta}";
 
 #[derive(Clone, Debug, Default, clap::Args)]
-pub struct Import {
+pub struct ImportCliArgs {
     /// The file to import, or - for standard input
     #[arg(value_name = "FILE|-", required_unless_present = "from")]
     file: Option<OsString>,
@@ -94,135 +94,131 @@ pub struct Import {
     partial: bool,
 }
 
-impl Import {
-    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<Output, CommandError> {
+impl ImportCliArgs {
+    pub(super) async fn run(self, client: &Client, quiet: bool) -> Result<CliOutput, CliError> {
         if let Some(url) = &self.from {
-            return self.server(client, url, quiet).await;
+            return self.import_from_redis_server(client, url, quiet).await;
         }
         let file = self.file.clone().unwrap_or_default();
         let path = PathBuf::from(&file);
         if file == "-" {
-            return self.once(client, io::stdin(), "standard input", quiet).await;
+            return self.import_from_pipe(client, io::stdin(), "standard input", quiet).await;
         }
         if fs::metadata(&path).is_ok_and(|it| !it.is_file() && !it.is_dir()) {
-            let pipe = File::open(&path).map_err(|error| unreadable(&path, &error))?;
-            return self.once(client, pipe, &path.display().to_string(), quiet).await;
+            let pipe = File::open(&path).map_err(|error| read_error(&path, &error))?;
+            return self.import_from_pipe(client, pipe, &path.display().to_string(), quiet).await;
         }
-        let bar = progress_bar(BAR_OF_BYTES, quiet);
-        let (mut source, file_bytes) = self.open(&path, &bar)?;
-        remark(&source, quiet);
-        let now = Progress { file_bytes, cluster: cluster(client).await?, ..Progress::default() };
-        let keeper = ProgressFile::new(&path, now);
-        let before = keeper.begin(&path.display().to_string(), self.resume)?.lines;
+        let bar = progress_bar(FILE_BAR_TEMPLATE, quiet);
+        let (mut source, file_bytes) = self.open_source_file(&path, &bar)?;
+        print_detected_format(&source, quiet);
+        let now =
+            ImportCheckpoint { file_bytes, cluster: target_cluster_id(client).await?, ..ImportCheckpoint::default() };
+        let keeper = CheckpointFile::new(&path, now);
+        let before = keeper.starting_point(&path.display().to_string(), self.resume)?.lines;
         let mut skipped = Vec::new();
-        while source.read < before && source.next(&mut skipped)? {
+        while source.lines_read < before && source.append_next_line(&mut skipped)? {
             skipped.clear();
         }
-        self.send_all(client, &mut source, &bar, &keeper).await
+        self.send_remaining_lines(client, &mut source, &bar, &keeper).await
     }
 
-    async fn server(
-        &self,
-        client: &Client,
-        url: &str,
-        quiet: bool,
-    ) -> Result<Output, CommandError> {
-        let mut server = Server::connect(url)?;
+    async fn import_from_redis_server(&self, client: &Client, url: &str, quiet: bool) -> Result<CliOutput, CliError> {
+        let mut server = RedisServerScanner::connect(url)?;
         // There is no input file to keep a checkpoint beside.
         let name = server.name.replace("://", "-");
         let name = name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "-");
-        let now = Progress {
-            cluster: cluster(client).await?,
-            place: Some(server.begin()),
-            ..Progress::default()
+        let now = ImportCheckpoint {
+            cluster: target_cluster_id(client).await?,
+            place: Some(server.start_position()),
+            ..ImportCheckpoint::default()
         };
-        let keeper = ProgressFile::new(Path::new(&name), now);
-        let Progress { lines, place, .. } = keeper.begin(&server.name, self.resume)?;
-        keeper.check()?;
-        let bar = progress_bar(BAR_OF_KEYS, quiet);
-        bar.set_length(server.keys);
-        server.go_on(place.unwrap_or_default(), bar.clone());
-        let mut source = Source::of_server(server, lines);
-        remark(&source, quiet);
-        self.send_all(client, &mut source, &bar, &keeper).await
+        let keeper = CheckpointFile::new(Path::new(&name), now);
+        let ImportCheckpoint { lines, place, .. } = keeper.starting_point(&server.name, self.resume)?;
+        keeper.check_writable()?;
+        let bar = progress_bar(SERVER_BAR_TEMPLATE, quiet);
+        bar.set_length(server.estimated_keys);
+        server.resume_from(place.unwrap_or_default(), bar.clone());
+        let mut source = ImportSource::from_redis_server(server, lines);
+        print_detected_format(&source, quiet);
+        self.send_remaining_lines(client, &mut source, &bar, &keeper).await
     }
 
     /// Imports what can be read only once, such as a pipe.
-    async fn once(
+    async fn import_from_pipe(
         &self,
         client: &Client,
         bytes: impl Read + 'static,
         name: &str,
         quiet: bool,
-    ) -> Result<Output, CommandError> {
+    ) -> Result<CliOutput, CliError> {
         if self.resume {
             let what = format!("{name} cannot be resumed: it can be read only once");
             let advice = "steadfast import FILE --resume".to_owned();
-            return Err(CommandError::usage(what, advice));
+            return Err(CliError::usage(what, advice));
         }
-        let mut source = Source::new(bytes, name)?;
-        remark(&source, quiet);
-        self.send_all(client, &mut source, &ProgressBar::hidden(), &ProgressFile::none()).await
+        let mut source = ImportSource::new(bytes, name)?;
+        print_detected_format(&source, quiet);
+        self.send_remaining_lines(client, &mut source, &ProgressBar::hidden(), &CheckpointFile::disabled()).await
     }
 
     /// Opens a file that can be imported whole, and returns how long it is.
-    fn open(&self, path: &Path, bar: &ProgressBar) -> Result<(Source, u64), CommandError> {
-        let unreadable = |error: io::Error| unreadable(path, &error);
+    fn open_source_file(&self, path: &Path, bar: &ProgressBar) -> Result<(ImportSource, u64), CliError> {
+        let unreadable = |error: io::Error| read_error(path, &error);
         let name = path.display().to_string();
         let mut file = File::open(path).map_err(unreadable)?;
         let file_bytes = file.metadata().map_err(unreadable)?.len();
         bar.set_length(file_bytes);
         bar.set_prefix("checking  ");
-        let mut source = Source::new(bar.wrap_read(file.try_clone().map_err(unreadable)?), &name)?;
+        let mut source = ImportSource::new(bar.wrap_read(file.try_clone().map_err(unreadable)?), &name)?;
         if !source.is_export() {
             // Validate the whole file before sending anything.
             let mut line = Vec::new();
-            while source.next(&mut line)? {
+            while source.append_next_line(&mut line)? {
                 line.clear();
             }
-            if let Some(why) = source.cut().filter(|_| !self.partial) {
+            if let Some(why) = source.truncation_reason().filter(|_| !self.partial) {
                 let advice = "get a new copy, or import from the server with --from; --partial \
                               imports what can be read";
-                return Err(unusable(&name, &why, advice));
+                return Err(unusable_source_error(&name, &why, advice));
             }
-        } else if !self.partial && !has_end(&mut file, file_bytes).map_err(unreadable)? {
+        } else if !self.partial && !has_end_marker(&mut file, file_bytes).map_err(unreadable)? {
             let advice = "export again, with --resume if it was interrupted; --partial imports \
                  what is there";
-            return Err(unusable(&name, "it has no end marker, so it may be truncated", advice));
+            return Err(unusable_source_error(&name, "it has no end marker, so it may be truncated", advice));
         }
         bar.reset();
         bar.set_prefix("importing ");
         let file = File::open(path).map_err(unreadable)?;
-        Ok((Source::new(bar.wrap_read(file), &name)?, file_bytes))
+        Ok((ImportSource::new(bar.wrap_read(file), &name)?, file_bytes))
     }
 
     /// Imports what is left of a source.
-    async fn send_all(
+    async fn send_remaining_lines(
         &self,
         client: &Client,
-        source: &mut Source,
+        source: &mut ImportSource,
         bar: &ProgressBar,
-        keeper: &ProgressFile,
-    ) -> Result<Output, CommandError> {
-        let evicted_before = evictions::warning(client).await;
-        let mut all = ImportAnswer { lines: source.read, ..ImportAnswer::default() };
+        keeper: &CheckpointFile,
+    ) -> Result<CliOutput, CliError> {
+        let evicted_before = evictions::import_eviction_warning(client).await;
+        let mut all = ImportAnswer { lines: source.lines_read, ..ImportAnswer::default() };
         loop {
-            let (first_line, mut part) = (source.read + 1, Vec::new());
-            while source.read + 1 - first_line < PART_LINES_MAX && part.len() < PART_BYTES_MAX {
-                if !source.next(&mut part).map_err(|error| self.misread(error, all.lines))? {
+            let (first_line, mut part) = (source.lines_read + 1, Vec::new());
+            while source.lines_read + 1 - first_line < REQUEST_LINES_MAX && part.len() < REQUEST_BYTES_MAX {
+                if !source.append_next_line(&mut part).map_err(|error| self.add_progress_to_error(error, all.lines))? {
                     break;
                 }
             }
-            let is_empty = part.is_empty() && first_line == 1 && source.left().is_empty();
-            if is_empty && source.cut().is_none() {
-                return Err(unusable(&source.name, "it has no keys", "use a source that has keys"));
+            let is_empty = part.is_empty() && first_line == 1 && source.skipped_keys().is_empty();
+            if is_empty && source.truncation_reason().is_none() {
+                return Err(unusable_source_error(&source.name, "it has no keys", "use a source that has keys"));
             }
             if part.is_empty() {
                 break;
             }
             let sent = client.import(part.into(), first_line, self.if_absent).await;
-            let done = sent.map_err(|error| stopped(error, all.lines, source, keeper))?;
-            keeper.keep(source, done.lines)?;
+            let done = sent.map_err(|error| import_stopped_error(error, all.lines, source, keeper))?;
+            keeper.save(source, done.lines)?;
             all = ImportAnswer {
                 lines: done.lines,
                 stored: all.stored + done.stored,
@@ -235,68 +231,64 @@ impl Import {
             source.skipping |= done.passed_over;
         }
         bar.finish_and_clear();
-        if let Some(why) = source.cut().filter(|_| !self.partial) {
-            return Err(CommandError::Cut {
+        if let Some(why) = source.truncation_reason().filter(|_| !self.partial) {
+            return Err(CliError::TruncatedExport {
                 what: format!("{}: {why}", source.name),
                 state: "the keys read so far are imported".to_owned(),
                 advice: "get a complete copy, and import that".to_owned(),
             });
         }
-        keeper.end();
+        keeper.remove();
         // Also with --quiet: keys that were reported as imported may be gone.
-        if let Some(evicted) = evictions::since(client, evicted_before.as_ref()).await {
-            say(&evicted.to_string());
+        if let Some(evicted) = evictions::new_eviction_warning(client, evicted_before.as_ref()).await {
+            print_stderr(&evicted.to_string());
         }
-        Ok(Output::Data(Data::Imported(all, source.left())))
+        Ok(CliOutput::Keys(KeyCommandOutput::Imported(all, source.skipped_keys())))
     }
 
-    /// Adds the result of the earlier lines to a read error.
-    fn misread(&self, error: CommandError, lines: u64) -> CommandError {
+    fn add_progress_to_error(&self, error: CliError, lines: u64) -> CliError {
         if lines == 0 {
             return error;
         }
-        let CommandError::Usage { what, advice } = error else { return error };
+        let CliError::Usage { what, advice } = error else { return error };
         let state = format!("everything up to line {lines} is imported, and nothing after it");
-        let resumes =
-            if self.from.is_some() { "; then repeat the command with --resume" } else { "" };
-        CommandError::Cut { what, state, advice: advice + resumes }
+        let resumes = if self.from.is_some() { "; then repeat the command with --resume" } else { "" };
+        CliError::TruncatedExport { what, state, advice: advice + resumes }
     }
 }
 
-/// Returns which cluster the keys go to.
-async fn cluster(client: &Client) -> Result<Option<String>, CommandError> {
-    client.cluster_id().await.map_err(|error| CommandError::Import { error, lines: 0 })
+async fn target_cluster_id(client: &Client) -> Result<Option<String>, CliError> {
+    client.cluster_id().await.map_err(|error| CliError::Import { error, lines: 0 })
 }
 
 /// Prints the detected format, unless the source declares it.
-fn remark(source: &Source, quiet: bool) {
-    if let Some(remark) = source.remark().filter(|_| !quiet) {
-        say(&format!("{} {remark}", source.name));
+fn print_detected_format(source: &ImportSource, quiet: bool) {
+    if let Some(remark) = source.format_description().filter(|_| !quiet) {
+        print_stderr(&format!("{} {remark}", source.name));
     }
 }
 
 /// Explains why an import stopped, and up to where all is imported.
-fn stopped(
+fn import_stopped_error(
     error: ClientError,
     lines: u64,
-    source: &mut Source,
-    keeper: &ProgressFile,
-) -> CommandError {
+    source: &mut ImportSource,
+    keeper: &CheckpointFile,
+) -> CliError {
     let lines = error.import_lines().unwrap_or(lines).max(lines);
     // Where nothing is imported there is nothing to resume.
-    match if lines == 0 { Ok(()) } else { keeper.keep(source, lines) } {
-        Ok(()) => CommandError::Import { error, lines },
+    match if lines == 0 { Ok(()) } else { keeper.save(source, lines) } {
+        Ok(()) => CliError::Import { error, lines },
         Err(unkept) => unkept,
     }
 }
 
-/// Whether the last line of a file is an end mark.
-fn has_end(file: &mut File, file_bytes: u64) -> io::Result<bool> {
+fn has_end_marker(file: &mut File, file_bytes: u64) -> io::Result<bool> {
     let mut mark = [0; 2];
     file.read_at(&mut mark, 0)?;
     // In UTF-16 or gzip the tail cannot be decoded on its own.
-    let is_read_whole = mark.contains(&0) || [[0xff, 0xfe], [0xfe, 0xff], GZIP].contains(&mark);
-    let tail = if is_read_whole { 0 } else { file_bytes.saturating_sub(END_BYTES_MAX) };
+    let is_read_whole = mark.contains(&0) || [[0xff, 0xfe], [0xfe, 0xff], GZIP_MAGIC].contains(&mark);
+    let tail = if is_read_whole { 0 } else { file_bytes.saturating_sub(END_MARKER_BYTES_MAX) };
     file.seek(SeekFrom::Start(tail))?;
     match last_line(file.try_clone()?) {
         Ok(last) => Ok(matches!(serde_json::from_slice(&last), Ok(Line { end: Some(_), .. }))),
@@ -308,19 +300,16 @@ fn has_end(file: &mut File, file_bytes: u64) -> io::Result<bool> {
 
 fn last_line(file: File) -> io::Result<Vec<u8>> {
     let mut last = Vec::new();
-    for line in BufReader::new(text::decoded(unpacked(file)?)?).split(b'\n') {
+    for line in BufReader::new(text::utf8_reader(decompress_if_gzip(file)?)?).split(b'\n') {
         last = Some(line?).filter(|line| !line.trim_ascii().is_empty()).unwrap_or(last);
     }
     Ok(last)
 }
 
-fn unreadable(path: &Path, error: &io::Error) -> CommandError {
+fn read_error(path: &Path, error: &io::Error) -> CliError {
     // What was typed may hold a password.
     if path.to_str().is_some_and(|path| path.starts_with("redis") && path.contains("://")) {
-        return CommandError::usage(
-            "that is a server address, not a file",
-            "steadfast import --from redis://HOST:PORT",
-        );
+        return CliError::usage("that is a server address, not a file", "steadfast import --from redis://HOST:PORT");
     }
-    unusable(&path.display().to_string(), &error.to_string(), "name a file")
+    unusable_source_error(&path.display().to_string(), &error.to_string(), "name a file")
 }

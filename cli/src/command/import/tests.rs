@@ -2,26 +2,26 @@ use super::*;
 
 const KEY: &str = "{\"key\":\"a\",\"value\":\"1\"}\n";
 
-fn source(bytes: &[u8]) -> Result<Source, CommandError> {
-    Source::new(io::Cursor::new(bytes.to_vec()), "it")
+fn source_from_bytes(bytes: &[u8]) -> Result<ImportSource, CliError> {
+    ImportSource::new(io::Cursor::new(bytes.to_vec()), "it")
 }
 
-/// Returns the lines that are sent for a file, or what is said of it.
-fn sent(bytes: &[u8]) -> Result<String, String> {
+/// Returns the lines that are sent for a file, or the error message.
+fn converted_lines(bytes: &[u8]) -> Result<String, String> {
     let mut all = Vec::new();
-    let mut source = source(bytes).map_err(|error| error.to_text())?;
-    while source.next(&mut all).map_err(|error| error.to_text())? {}
+    let mut source = source_from_bytes(bytes).map_err(|error| error.to_text())?;
+    while source.append_next_line(&mut all).map_err(|error| error.to_text())? {}
     Ok(String::from_utf8(all).expect("lines are text"))
 }
 
 #[test]
-fn lines_and_keys_are_counted_and_a_cut_is_noticed() {
+fn source_counts_lines_and_keys_and_detects_truncation() {
     let manifest = "{\"export\":{\"format\":1}}\n";
     let cut = |text: &str| {
-        assert_eq!(sent(text.as_bytes()).as_deref(), Ok(text));
-        let mut source = source(text.as_bytes()).expect("an export");
-        while source.next(&mut Vec::new()).expect("memory can be read") {}
-        (source.read, source.cut())
+        assert_eq!(converted_lines(text.as_bytes()).as_deref(), Ok(text));
+        let mut source = source_from_bytes(text.as_bytes()).expect("an export");
+        while source.append_next_line(&mut Vec::new()).expect("memory can be read") {}
+        (source.lines_read, source.truncation_reason())
     };
     let end = |keys| format!("{{\"end\":{{\"keys\":{keys}}}}}");
     assert_eq!(cut(&format!("{manifest}{KEY}{KEY}{}", end(2))), (4, None));
@@ -31,35 +31,31 @@ fn lines_and_keys_are_counted_and_a_cut_is_noticed() {
     assert!(cut(&format!("{manifest}{KEY}")).1.is_some_and(|why| why.contains("no end mark")));
     let within = format!("{manifest}{KEY}{{\"key\":\"b\",\"val");
     let whole = format!("{manifest}{KEY}");
-    assert_eq!(sent(within.as_bytes()), Ok(whole.clone()), "cut within a line");
-    let many: String =
-        (0..9_000).map(|key| format!("{{\"key\":\"{key}\",\"value\":\"\"}}\n")).collect();
-    let mut packed = packed(format!("{manifest}{many}").as_bytes());
+    assert_eq!(converted_lines(within.as_bytes()), Ok(whole.clone()), "cut within a line");
+    let many: String = (0..9_000).map(|key| format!("{{\"key\":\"{key}\",\"value\":\"\"}}\n")).collect();
+    let mut packed = gzip(format!("{manifest}{many}").as_bytes());
     packed.truncate(packed.len() - 999);
-    let came = sent(&packed).expect("all before the cut can be read");
+    let came = converted_lines(&packed).expect("all before the cut can be read");
     assert!(100_000 < came.len() && came.ends_with("}\n"), "cut after it was packed");
     let endless = "x".repeat(usize::try_from(error::LINE_BYTES_MAX).expect("8 MiB") + 1);
-    assert!(
-        sent(format!("{manifest}{endless}").as_bytes()).is_err_and(|why| why.contains("too long"))
-    );
+    assert!(converted_lines(format!("{manifest}{endless}").as_bytes()).is_err_and(|why| why.contains("too long")));
 }
 
 #[track_caller]
-fn reads(text: &str, expected: &str) {
-    assert_eq!(sent(text.as_bytes()).as_deref(), Ok(expected), "{text:?}");
-    let marked: Vec<u8> =
-        format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
-    assert_eq!(sent(&marked).as_deref(), Ok(expected), "{text:?} in UTF-16");
-    assert_eq!(sent(&packed(&marked)).as_deref(), Ok(expected), "{text:?} in UTF-16, packed");
+fn assert_converts_to(text: &str, expected: &str) {
+    assert_eq!(converted_lines(text.as_bytes()).as_deref(), Ok(expected), "{text:?}");
+    let marked: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert_eq!(converted_lines(&marked).as_deref(), Ok(expected), "{text:?} in UTF-16");
+    assert_eq!(converted_lines(&gzip(&marked)).as_deref(), Ok(expected), "{text:?} in UTF-16, packed");
 }
 
 #[track_caller]
-fn refuses(text: &str, words: &[&str]) {
-    let why = sent(text.as_bytes()).expect_err(text);
+fn assert_rejected(text: &str, words: &[&str]) {
+    let why = converted_lines(text.as_bytes()).expect_err(text);
     assert!(words.iter().all(|word| why.contains(word)), "{text:?}: {why}");
 }
 
-fn packed(bytes: &[u8]) -> Vec<u8> {
+fn gzip(bytes: &[u8]) -> Vec<u8> {
     let mut packed = Vec::new();
     let mut encoder = flate2::read::GzEncoder::new(bytes, flate2::Compression::fast());
     encoder.read_to_end(&mut packed).expect("memory can be read");
@@ -69,53 +65,50 @@ fn packed(bytes: &[u8]) -> Vec<u8> {
 const AB: &str = "{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\",\"value\":\"x,\\ny\"}\n";
 
 #[test]
-fn objects_are_read_in_any_layout() {
-    reads(AB, AB);
-    reads(&AB.replace('\n', "\r\n"), AB);
-    reads(&AB.replace('\n', "\r"), AB);
-    reads(AB.trim_end(), AB);
+fn json_objects_are_read_in_any_layout() {
+    assert_converts_to(AB, AB);
+    assert_converts_to(&AB.replace('\n', "\r\n"), AB);
+    assert_converts_to(&AB.replace('\n', "\r"), AB);
+    assert_converts_to(AB.trim_end(), AB);
     let list = format!("[{}]", AB.trim_end().replace('\n', ", "));
-    reads(&list, AB);
+    assert_converts_to(&list, AB);
     // Each keeps the number of the line that it begins on.
     let manifest = "{\"export\":{\"format\":1,\"cluster\":\"\",\"version\":\"\",\"at_ms\":0}}\n";
     let (a, b) = AB.split_at(AB.find('\n').expect("two lines") + 1);
     let pretty = "[\n  {\n    \"key\": \"a\",\n    \"value\": 1\n  },\n  {\"value\": \"x,\\ny\", \"key\": \"b\"}\n]\n";
-    reads(pretty, &format!("{manifest}{a}\n\n\n{b}"));
-    reads("\n\n{\"key\": \"a\", \"value\": \"1\"}", &format!("{manifest}\n{a}"));
-    reads(
+    assert_converts_to(pretty, &format!("{manifest}{a}\n\n\n{b}"));
+    assert_converts_to("\n\n{\"key\": \"a\", \"value\": \"1\"}", &format!("{manifest}\n{a}"));
+    assert_converts_to(
         "{\"key64\": \"_w\", \"value\": true, \"ttl\": \"60s\", \"revision\": \"7\"}\n{\"end\": {\"keys\": 1}}",
         "{\"key64\":\"_w\",\"value\":\"true\",\"ttl_ms\":60000}\n",
     );
     let long = format!("{{\"key\":\"a\",\"value\":\"{}\"}}\n", "v".repeat(200_000)).repeat(3);
-    reads(&long, &long);
+    assert_converts_to(&long, &long);
 
-    refuses("{\"key\": \"a\", \"value\": \"1\"}\n{\"key\": \"b\", \"val", &["it: line 2: EOF"]);
-    refuses("[{\"key\": \"a\", \"value\": \"1\"},\n", &["line 2", "its array is not closed"]);
-    refuses("{\"key\": \"a\",\n\"value\": 1.50}", &["line 2", "floating point", "tostring"]);
-    refuses(
-        "{\"key\": \"a\", \"value\": \"1\", \"owner\": 1}",
-        &["line 1", "`owner`", "{key, value}"],
-    );
-    refuses("{\"a\": \"1\", \"b\": \"2\"}", &["line 1", "to_entries[]"]);
-    refuses("\n{\"key\": \"a\"}", &["line 2", "it has no value"]);
-    refuses("{\"key\": \"\", \"value\": \"1\"}", &["line 1", "its key is empty"]);
+    assert_rejected("{\"key\": \"a\", \"value\": \"1\"}\n{\"key\": \"b\", \"val", &["it: line 2: EOF"]);
+    assert_rejected("[{\"key\": \"a\", \"value\": \"1\"},\n", &["line 2", "its array is not closed"]);
+    assert_rejected("{\"key\": \"a\",\n\"value\": 1.50}", &["line 2", "floating point", "tostring"]);
+    assert_rejected("{\"key\": \"a\", \"value\": \"1\", \"owner\": 1}", &["line 1", "`owner`", "{key, value}"]);
+    assert_rejected("{\"a\": \"1\", \"b\": \"2\"}", &["line 1", "to_entries[]"]);
+    assert_rejected("\n{\"key\": \"a\"}", &["line 2", "it has no value"]);
+    assert_rejected("{\"key\": \"\", \"value\": \"1\"}", &["line 1", "its key is empty"]);
 }
 
 #[test]
-fn tables_are_read_as_spreadsheets_and_people_write_them() {
+fn csv_is_read_in_common_dialects() {
     let (a, b) = AB.split_at(AB.find('\n').expect("two lines") + 1);
-    reads("a,1\nb,\"x,\ny\"\n", AB);
-    reads("a;1\r\nb;\"x,\ny\"", AB);
-    reads("a\t1\rb\t\"x,\ny\"\t\t\r", AB);
-    reads("{a}1,one\n", "{\"key\":\"{a}1\",\"value\":\"one\"}\n");
-    reads("a,\n", "{\"key\":\"a\",\"value\":\"\"}\n");
+    assert_converts_to("a,1\nb,\"x,\ny\"\n", AB);
+    assert_converts_to("a;1\r\nb;\"x,\ny\"", AB);
+    assert_converts_to("a\t1\rb\t\"x,\ny\"\t\t\r", AB);
+    assert_converts_to("{a}1,one\n", "{\"key\":\"{a}1\",\"value\":\"one\"}\n");
+    assert_converts_to("a,\n", "{\"key\":\"a\",\"value\":\"\"}\n");
     let manifest = "{\"export\":{\"format\":1,\"cluster\":\"\",\"version\":\"\",\"at_ms\":0}}\n";
     let named = format!("{manifest}{a}{b}");
-    reads("key,value\na,1\nb,\"x,\ny\"\n", &named);
-    reads("Value;KEY;\r\n1;a;\r\n\"x,\ny\";b;\r\n", &named);
-    reads("key, value\na, 1", &format!("{manifest}{a}"));
-    reads("sep=;\nkey;value\n\n;\na;1\n", &format!("{manifest}\n\n\n{a}"));
-    reads(
+    assert_converts_to("key,value\na,1\nb,\"x,\ny\"\n", &named);
+    assert_converts_to("Value;KEY;\r\n1;a;\r\n\"x,\ny\";b;\r\n", &named);
+    assert_converts_to("key, value\na, 1", &format!("{manifest}{a}"));
+    assert_converts_to("sep=;\nkey;value\n\n;\na;1\n", &format!("{manifest}\n\n\n{a}"));
+    assert_converts_to(
         "key,key64,value,ttl\n,_w,1,\nb,,2,5m\n",
         &format!(
             "{manifest}{}",
@@ -123,20 +116,19 @@ fn tables_are_read_as_spreadsheets_and_people_write_them() {
         ),
     );
 
-    refuses("a;1,5\nb;2,5\n", &["line 1", "key,value"]);
-    refuses("a,1\nb,2,3\n", &["line 2", "3 columns"]);
-    refuses("a, 1\nb, 2\n", &["line 1", "a space"]);
-    refuses("My keys,\n\nkey,value\na,1\n", &["line 3", "above"]);
-    refuses("key,value,owner\na,1,me\n", &["line 1", "\"owner\""]);
-    refuses("Key;TTL\na;1h\n", &["line 1", "lacks a key or value"]);
-    refuses("key,value\na,1\nb,2,3\n", &["line 3", "quote values"]);
-    refuses("key,value\n\n\nb\n", &["line 4", "it has no value"]);
-    refuses("key,value\na,\"1\nb,2\n", &["line 2", "quote"]);
-    refuses("key,value,ttl\na,1,soon\n", &["line 2", "soon"]);
-    refuses("words\n", &["line 1", "1 columns"]);
-    for latin in [&b"key,value\na,gr\xfcn\n"[..], b"[\n{\"key\": \"a\", \"value\": \"gr\xfcn\"}]\n"]
-    {
-        let why = sent(latin).expect_err("in a code page");
+    assert_rejected("a;1,5\nb;2,5\n", &["line 1", "key,value"]);
+    assert_rejected("a,1\nb,2,3\n", &["line 2", "3 columns"]);
+    assert_rejected("a, 1\nb, 2\n", &["line 1", "a space"]);
+    assert_rejected("My keys,\n\nkey,value\na,1\n", &["line 3", "above"]);
+    assert_rejected("key,value,owner\na,1,me\n", &["line 1", "\"owner\""]);
+    assert_rejected("Key;TTL\na;1h\n", &["line 1", "lacks a key or value"]);
+    assert_rejected("key,value\na,1\nb,2,3\n", &["line 3", "quote values"]);
+    assert_rejected("key,value\n\n\nb\n", &["line 4", "it has no value"]);
+    assert_rejected("key,value\na,\"1\nb,2\n", &["line 2", "quote"]);
+    assert_rejected("key,value,ttl\na,1,soon\n", &["line 2", "soon"]);
+    assert_rejected("words\n", &["line 1", "1 columns"]);
+    for latin in [&b"key,value\na,gr\xfcn\n"[..], b"[\n{\"key\": \"a\", \"value\": \"gr\xfcn\"}]\n"] {
+        let why = converted_lines(latin).expect_err("in a code page");
         assert!(why.contains("line 2") && why.contains("iconv"), "{why}");
     }
 }
@@ -150,13 +142,13 @@ fn binary_files_are_detected() {
         (b"PK\x03\x04\x14\0", "CSV UTF-8"),
         (b"\x7fELF\x02\x01\x01\0", "not text"),
     ] {
-        let why = sent(bytes).expect_err("no text");
+        let why = converted_lines(bytes).expect_err("no text");
         assert!(why.contains(words), "{why}");
     }
 }
 
 #[test]
-fn the_end_mark_of_a_file_is_found_behind_a_long_line_too() {
+fn end_marker_is_found_after_a_long_line() {
     let name = format!("steadfast-end-{}", std::process::id());
     let path = std::env::temp_dir().join(name);
     let long = "k".repeat(10_000);
@@ -166,17 +158,17 @@ fn the_end_mark_of_a_file_is_found_behind_a_long_line_too() {
         (String::new(), false),
     ] {
         let utf16 = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_be_bytes).collect();
-        let packed = packed(text.as_bytes());
+        let packed = gzip(text.as_bytes());
         let cut = packed[..packed.len() / 2].to_vec();
         let whole = [text.clone().into_bytes(), utf16, packed];
         for (bytes, expected) in whole.map(|it| (it, expected)).into_iter().chain([(cut, false)]) {
             fs::write(&path, &bytes).expect("a temporary file");
             let mut file = File::open(&path).expect("just written");
-            assert_eq!(has_end(&mut file, bytes.len() as u64).expect("it can be read"), expected);
+            assert_eq!(has_end_marker(&mut file, bytes.len() as u64).expect("it can be read"), expected);
         }
     }
     fs::remove_file(&path).expect("it is ours");
-    [BAR_OF_BYTES, BAR_OF_KEYS]
+    [FILE_BAR_TEMPLATE, SERVER_BAR_TEMPLATE]
         .iter()
         .for_each(|template| progress_bar(template, false).finish_and_clear());
 }

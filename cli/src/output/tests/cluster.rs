@@ -2,13 +2,12 @@
 
 use super::*;
 use crate::api::cluster::{
-    ClusterView, NodeDetails, NodeState, NodeView, NodesView, Position, Role, ShardView,
-    Unreachable,
+    ClusterView, NodeDetails, NodeState, NodeView, NodesView, Position, Role, ShardView, Unreachable,
 };
 use crate::output::report::EndpointReport;
 
 /// What node `node` of three says: shard s is led by node s mod 3 + 1.
-fn view(node: u32, shards: u32) -> ClusterView {
+fn cluster_view(node: u32, shards: u32) -> ClusterView {
     let position = Some(Position { index: 9, term: "5.1".to_owned() });
     let shard = |id: u32| {
         let leads = id % 3 + 1 == node;
@@ -51,32 +50,32 @@ fn view(node: u32, shards: u32) -> ClusterView {
 }
 
 /// What these nodes of three say together.
-fn report(nodes: &[u32], shards: u32) -> Report {
+fn cluster_report(nodes: &[u32], shards: u32) -> ClusterReport {
     let witness = |node: u32| EndpointReport {
         endpoint: format!("http://127.0.0.1:730{node}"),
         view: match nodes.contains(&node) {
-            true => Ok(view(node, shards)),
+            true => Ok(cluster_view(node, shards)),
             false => Err("connection refused".to_owned()),
         },
     };
-    Report::of((1..=3).map(witness).collect())
+    ClusterReport::from_endpoint_reports((1..=3).map(witness).collect())
 }
 
-fn text(output: &Output, style: Style) -> String {
-    String::from_utf8(printed(output, Format::Table, style)).expect("text")
+fn render_to_string(output: &CliOutput, style: TerminalStyle) -> String {
+    String::from_utf8(render_to_bytes(output, OutputFormat::Table, style)).expect("text")
 }
 
 #[track_caller]
-fn check(output: &Output, width: usize, expected: &str) {
-    let text = text(output, Style { width: Some(width), ..PIPE });
+fn assert_rendered(output: &CliOutput, width: usize, expected: &str) {
+    let text = render_to_string(output, TerminalStyle { width: Some(width), ..PIPE });
     assert_eq!(text, expected, "\n{text}");
     assert!(text.lines().all(|line| line.len() <= width), "{text}");
 }
 
 #[test]
 fn topology_has_a_row_for_each_node_and_a_column_for_each_shard() {
-    check(
-        &Output::Topology(report(&[1, 2, 3], 7)),
+    assert_rendered(
+        &CliOutput::Topology(cluster_report(&[1, 2, 3], 7)),
         80,
         "\
 healthy: 3/3 nodes, 7/7 shards led, can lose 1 more node
@@ -93,14 +92,14 @@ healthy: 3/3 nodes, 7/7 shards led, can lose 1 more node
 
 #[test]
 fn topology_shows_known_state_and_its_age_without_majority() {
-    let mut lonely = view(1, 4);
+    let mut lonely = cluster_view(1, 4);
     lonely.shards[0].confirmed_ms_ago = Some(9_000);
     lonely.shards[1].role = Role::Candidate;
     lonely.shards[2].role = Role::Halted;
     lonely.shards[3].role = Role::Learner;
     let witness = EndpointReport { endpoint: "http://a:1".to_owned(), view: Ok(lonely) };
-    check(
-        &Output::Topology(Report::of(vec![witness])),
+    assert_rendered(
+        &CliOutput::Topology(ClusterReport::from_endpoint_reports(vec![witness])),
         80,
         "\
 unavailable: 2/3 nodes, 0/4 shards led; a shard without a leader serves no keys
@@ -117,9 +116,9 @@ unavailable: 2/3 nodes, 0/4 shards led; a shard without a leader serves no keys
 }
 
 #[test]
-fn topology_folds_at_the_edge_of_the_terminal() {
-    let output = Output::Topology(report(&[1, 2], 33));
-    let text = text(&output, Style { width: Some(60), ..PIPE });
+fn topology_wraps_at_the_terminal_width() {
+    let output = CliOutput::Topology(cluster_report(&[1, 2], 33));
+    let text = render_to_string(&output, TerminalStyle { width: Some(60), ..PIPE });
     let rows: Vec<_> = text.lines().filter(|line| line.starts_with(" n")).collect();
     assert_eq!(rows.len(), 3 * 3, "33 shards, 11 beside one another\n{text}");
     // The headline is one line, whatever the width: scripts read it.
@@ -128,26 +127,23 @@ fn topology_folds_at_the_edge_of_the_terminal() {
 }
 
 #[test]
-fn topology_is_prettier_where_that_can_be_shown() {
-    let output = Output::Topology(report(&[1, 2], 2));
-    let text = text(&output, Style { unicode: true, colour: true, ..PIPE });
+fn topology_uses_unicode_where_supported() {
+    let output = CliOutput::Topology(cluster_report(&[1, 2], 2));
+    let text = render_to_string(&output, TerminalStyle { unicode: true, colour: true, ..PIPE });
     assert!(text.contains("\u{1b}[1m\u{25cf}\u{1b}[0m") && text.contains('\u{25cb}'), "{text}");
 }
 
 #[test]
 fn status_shows_notices_and_how_to_undo_them() {
-    let mut view = view(1, 1);
+    let mut view = cluster_view(1, 1);
     view.paused = true;
     view.nodes[1].state = NodeState::Draining;
     view.nodes[2].state = NodeState::Leaving;
     let witness = EndpointReport { endpoint: "http://a:1".to_owned(), view: Ok(view) };
-    let mut report = Report::of(vec![witness]);
-    let head = |report: &Report, width| {
-        let text = text(&Output::Status(report.clone()), Style { width: Some(width), ..PIPE });
-        text.split("\n\n")
-            .nth(1)
-            .map(str::to_owned)
-            .expect("it is between the verdict and the nodes")
+    let mut report = ClusterReport::from_endpoint_reports(vec![witness]);
+    let head = |report: &ClusterReport, width| {
+        let text = render_to_string(&CliOutput::Status(report.clone()), TerminalStyle { width: Some(width), ..PIPE });
+        text.split("\n\n").nth(1).map(str::to_owned).expect("it is between the verdict and the nodes")
     };
     let unexplained = " n2 is drained        undo:   steadfast node undrain 2
  n3 is leaving        follow: steadfast cluster history
@@ -161,34 +157,33 @@ fn status_shows_notices_and_how_to_undo_them() {
         });
         serde_json::from_value(json).expect("an operation")
     };
-    report.add_operations(&[
+    report.add_operation_notices(&[
         operation(38, "drain", Some(2), "done", Some("old kernel")),
         operation(39, "drain", Some(2), "done", Some("new kernel")),
         operation(40, "pause", None, "done", None),
         operation(41, "remove", Some(3), "running", None),
     ]);
-    let explained =
-        " n3 is leaving, 2 changes and 5.0MiB to go  follow: steadfast cluster history 41 --wait
+    let explained = " n3 is leaving, 2 changes and 5.0MiB to go  follow: steadfast cluster history 41 --wait
  n2 is drained (new kernel)                 undo:   steadfast node undrain 2
  placement is paused                        undo:   steadfast placement resume";
     assert_eq!(head(&report, 100), explained);
     let narrow = head(&report, 80);
     assert!(narrow.lines().all(|line| line.len() <= 80), "{narrow}");
     assert!(narrow.contains("to go\n   follow: steadfast cluster history 41 --wait\n"), "{narrow}");
-    let nodes = text(&Output::Status(report), PIPE);
+    let nodes = render_to_string(&CliOutput::Status(report), PIPE);
     assert!(nodes.contains("drained; ") && nodes.contains("leaving; "), "{nodes}");
 }
 
 #[test]
 fn status_drops_columns_before_it_breaks_lines() {
-    let output = Output::Status(report(&[1, 2, 3], 7));
-    let wide = text(&output, PIPE);
+    let output = CliOutput::Status(cluster_report(&[1, 2, 3], 7));
+    let wide = render_to_string(&output, PIPE);
     let header = wide.lines().find(|line| line.contains("SHARD")).expect("a header");
     let words: Vec<_> = header.split("  ").map(str::trim).filter(|it| !it.is_empty()).collect();
     let all = ["SHARD", "LEADER", "VOTERS UP", "KEYS", "BYTES", "LAST", "TERM", "BEHIND"];
     assert_eq!(words, all);
     for width in [40, 60, 72] {
-        let narrow = text(&output, Style { width: Some(width), ..PIPE });
+        let narrow = render_to_string(&output, TerminalStyle { width: Some(width), ..PIPE });
         let lines: Vec<_> = narrow.lines().skip(1).collect();
         assert!(lines.iter().all(|line| line.len() <= width), "{narrow}");
         assert_eq!(lines.len(), wide.lines().count() - 1, "no line is broken\n{narrow}");
@@ -197,16 +192,16 @@ fn status_drops_columns_before_it_breaks_lines() {
 }
 
 #[test]
-fn nodes_say_how_many_shards_they_lead() {
-    let report = report(&[1, 2, 3], 7);
+fn node_table_shows_how_many_shards_each_leads() {
+    let report = cluster_report(&[1, 2, 3], 7);
     let leads: Vec<_> = report.nodes.iter().map(|node| node.leads).collect();
     assert_eq!(leads, [3, 2, 2]);
 }
 
 #[test]
 fn shard_shows_each_replicas_own_report() {
-    let shard = report(&[1, 2], 2).shards.swap_remove(1);
-    let text = text(&Output::Shard(shard), PIPE);
+    let shard = cluster_report(&[1, 2], 2).shards.swap_remove(1);
+    let text = render_to_string(&CliOutput::Shard(shard), PIPE);
     assert!(text.starts_with("shard s1: led by n2, term 5.2, 2/3 voters up\n"), "{text}");
     let row = |node: &str| text.lines().find(|line| line.trim_start().starts_with(node));
     assert!(row("n1").is_some_and(|row| row.contains("follower") && row.ends_with("follows n2")));
@@ -217,35 +212,32 @@ fn shard_shows_each_replicas_own_report() {
 
 #[test]
 fn timed_out_wait_reports_what_is_missing() {
-    let waited = |goal, nodes: &[u32]| Output::Waited {
+    let waited = |goal, nodes: &[u32]| CliOutput::Waited {
         goal,
         waited: Duration::from_millis(2_345),
-        report: report(nodes, 3),
+        report: cluster_report(nodes, 3),
     };
-    let met = waited(Goal::Healthy, &[1, 2, 3]);
-    assert_eq!((met.exit(), met.remarks().as_deref()), (Exit::Done, Some("waited 2300ms")));
-    let missed = waited(Goal::Leader, &[1, 2]);
-    assert_eq!(missed.exit(), Exit::WaitDeadline);
-    let talk = missed.remarks().expect("it says why");
+    let met = waited(WaitGoal::Healthy, &[1, 2, 3]);
+    assert_eq!((met.exit_code(), met.stderr_message().as_deref()), (Exit::Done, Some("waited 2300ms")));
+    let missed = waited(WaitGoal::Leader, &[1, 2]);
+    assert_eq!(missed.exit_code(), Exit::WaitDeadline);
+    let talk = missed.stderr_message().expect("it says why");
     assert_eq!(talk, "error: timed out after 2300ms: shard s2 has no leader");
-    let talk = waited(Goal::Healthy, &[1, 2]).remarks().expect("it says why");
+    let talk = waited(WaitGoal::Healthy, &[1, 2]).stderr_message().expect("it says why");
     let node = "node n3 is down: last seen 4 s ago";
     assert_eq!(talk, format!("error: timed out after 2300ms: shard s2 has no leader; {node}"));
-    let json: Value = serde_json::from_slice(&printed(&missed, Format::Json, PIPE)).expect("JSON");
+    let json: Value = serde_json::from_slice(&render_to_bytes(&missed, OutputFormat::Json, PIPE)).expect("JSON");
     assert_eq!((&json["met"], &json["goal"]), (&json!(false), &json!("leader")));
     assert_eq!(json["missing"], json!(["shard s2 has no leader"]));
 }
 
 #[test]
 fn unreachable_cluster_has_its_own_exit_codes() {
-    assert_eq!(Output::Topology(report(&[], 0)).exit(), Exit::Unavailable);
-    let waited = Output::Waited {
-        goal: Goal::Leader,
-        waited: Duration::from_secs(1),
-        report: report(&[], 0),
-    };
-    assert_eq!(waited.exit(), Exit::WaitDeadline);
-    assert!(waited.remarks().is_some_and(|talk| talk.contains("no endpoint responded")));
+    assert_eq!(CliOutput::Topology(cluster_report(&[], 0)).exit_code(), Exit::Unavailable);
+    let waited =
+        CliOutput::Waited { goal: WaitGoal::Leader, waited: Duration::from_secs(1), report: cluster_report(&[], 0) };
+    assert_eq!(waited.exit_code(), Exit::WaitDeadline);
+    assert!(waited.stderr_message().is_some_and(|talk| talk.contains("no endpoint responded")));
 }
 
 /// A node that was heard of just now, one that is gone, and one that never said anything.
@@ -257,10 +249,8 @@ fn nodes_view() -> NodesView {
             peer: format!("127.0.0.1:740{id}"),
             http: Some(format!("http://127.0.0.1:730{id}")),
             heard_ms_ago,
-            unreachable: unreachable.map(|why| Unreachable {
-                for_ms: 12_000,
-                why: format!("127.0.0.1:740{id}: {why}"),
-            }),
+            unreachable: unreachable
+                .map(|why| Unreachable { for_ms: 12_000, why: format!("127.0.0.1:740{id}: {why}") }),
             unready: None,
         },
         zone: Some("east".to_owned()),
@@ -273,11 +263,7 @@ fn nodes_view() -> NodesView {
         disk_free_bytes: Some(80 << 30),
         disk_total_bytes: Some(252 << 30),
     };
-    let gone = NodeDetails {
-        leads: None,
-        lag_entries: Some(41),
-        ..node(2, Some(12_300), Some("connection refused"))
-    };
+    let gone = NodeDetails { leads: None, lag_entries: Some(41), ..node(2, Some(12_300), Some("connection refused")) };
     let never = NodeDetails {
         zone: None,
         version: None,
@@ -294,9 +280,9 @@ fn nodes_view() -> NodesView {
 }
 
 #[test]
-fn nodes_are_listed_with_what_is_known_of_each() {
-    let output = Output::Nodes(nodes_view());
-    check(
+fn node_list_shows_live_dead_and_unknown_nodes() {
+    let output = CliOutput::Nodes(nodes_view());
+    assert_rendered(
         &output,
         200,
         "
@@ -307,6 +293,6 @@ fn nodes_are_listed_with_what_is_known_of_each() {
 "
         .trim_start_matches('\n'),
     );
-    assert_eq!(output.remarks().as_deref(), Some("as seen by n1"));
-    assert_eq!(printed(&output, Format::Raw, PIPE), b"1 2 3");
+    assert_eq!(output.stderr_message().as_deref(), Some("as seen by n1"));
+    assert_eq!(render_to_bytes(&output, OutputFormat::Raw, PIPE), b"1 2 3");
 }

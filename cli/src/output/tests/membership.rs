@@ -1,29 +1,21 @@
 use super::*;
 use crate::api::membership::{Already, Blocked, Kind, Operation, Plan, PlannedChange, State};
 use crate::client::membership::Change;
-use crate::output::membership::Membership;
+use crate::output::membership::MembershipOutput;
 
-fn table(output: &Output) -> String {
-    String::from_utf8(printed(output, Format::Table, PIPE)).expect("text")
+fn render_table(output: &CliOutput) -> String {
+    String::from_utf8(render_to_bytes(output, OutputFormat::Table, PIPE)).expect("text")
 }
 
-fn planned(plan: Plan) -> Output {
-    Output::Membership(Membership::Planned { change: Change::Remove { node: 4 }, plan })
+fn planned_output(plan: Plan) -> CliOutput {
+    CliOutput::Membership(MembershipOutput::Planned { change: Change::Remove { node: 4 }, plan })
 }
 
-/// A plan that changes nothing.
-fn empty() -> Plan {
-    Plan {
-        version: 41,
-        changes: Vec::new(),
-        blocked: Vec::new(),
-        warnings: Vec::new(),
-        already: None,
-        hint: None,
-    }
+fn empty_plan() -> Plan {
+    Plan { version: 41, changes: Vec::new(), blocked: Vec::new(), warnings: Vec::new(), already: None, hint: None }
 }
 
-fn operation(kind: Kind, state: State) -> Operation {
+fn sample_operation(kind: Kind, state: State) -> Operation {
     Operation {
         id: 41,
         kind,
@@ -54,8 +46,8 @@ fn plan_shows_shard_moves_and_fault_tolerance() {
         can_lose: 1,
         bytes: 123_456_789,
     };
-    let plan = Plan { changes: vec![change], warnings: vec!["n2 is down".to_owned()], ..empty() };
-    let output = planned(plan);
+    let plan = Plan { changes: vec![change], warnings: vec!["n2 is down".to_owned()], ..empty_plan() };
+    let output = planned_output(plan);
     let expected = "\
 SHARD  VOTERS    VOTERS THEN  REACHABLE  CAN LOSE   SENDS
 s3     n1 n2 n4  n1 n2 n3           3/3         1  117MiB
@@ -63,10 +55,10 @@ s3     n1 n2 n4  n1 n2 n3           3/3         1  117MiB
 1 change, 117MiB to send
 warning: n2 is down
 ";
-    let found: String = table(&output).lines().map(|line| format!("{}\n", line.trim())).collect();
+    let found: String = render_table(&output).lines().map(|line| format!("{}\n", line.trim())).collect();
     assert_eq!(found, expected);
-    assert_eq!(output.exit(), Exit::Done);
-    assert_eq!(printed(&output, Format::Raw, PIPE), b"41");
+    assert_eq!(output.exit_code(), Exit::Done);
+    assert_eq!(render_to_bytes(&output, OutputFormat::Raw, PIPE), b"41");
 }
 
 #[test]
@@ -78,13 +70,13 @@ fn rejected_plan_shows_reason_and_alternative() {
         blocked(2, "no other node can take the replica on n3"),
     ];
     let hint = Some("steadfast node add PEER_HOST:PORT".to_owned());
-    let output = planned(Plan { blocked, hint, ..empty() });
+    let output = planned_output(Plan { blocked, hint, ..empty_plan() });
     let expected = "\
 refused: s0: it needs 3 nodes, and 2 would be left
 refused: s1 s2: no other node can take the replica on n3
 instead: steadfast node add PEER_HOST:PORT
 ";
-    assert_eq!((table(&output).as_str(), output.exit()), (expected, Exit::Refused));
+    assert_eq!((render_table(&output).as_str(), output.exit_code()), (expected, Exit::Refused));
 }
 
 #[test]
@@ -101,22 +93,19 @@ fn operation_is_described_by_its_state() {
             Exit::Unavailable,
         ),
     ] {
-        let operation = operation(kind, state);
-        let output = Output::Membership(Membership::Asked { operation, waited });
-        assert_eq!((table(&output).as_str(), output.exit()), (says, exit));
+        let operation = sample_operation(kind, state);
+        let output = CliOutput::Membership(MembershipOutput::Started { operation, waited });
+        assert_eq!((render_table(&output).as_str(), output.exit_code()), (says, exit));
     }
 }
 
 #[test]
 fn interrupted_wait_shows_how_to_resume() {
-    let waited = |operation| Output::Membership(Membership::Asked { operation, waited: true });
-    let left = waited(operation(Kind::Add, State::Running)).remarks().expect("it says how");
-    assert_eq!(
-        left,
-        "it continues in the background; `steadfast cluster history 41 --wait` waits for it"
-    );
+    let waited = |operation| CliOutput::Membership(MembershipOutput::Started { operation, waited: true });
+    let left = waited(sample_operation(Kind::Add, State::Running)).stderr_message().expect("it says how");
+    assert_eq!(left, "it continues in the background; `steadfast cluster history 41 --wait` waits for it");
     let waits_for = Some("placement is paused".to_owned());
-    let stuck = waited(Operation { waits_for, ..operation(Kind::Add, State::Running) }).remarks();
+    let stuck = waited(Operation { waits_for, ..sample_operation(Kind::Add, State::Running) }).stderr_message();
     assert!(stuck.is_some_and(|talk| talk.starts_with("it waits: placement is paused\n")));
 }
 
@@ -124,8 +113,8 @@ fn interrupted_wait_shows_how_to_resume() {
 fn drain_advises_a_stop_only_when_all_other_nodes_are_up() {
     let drained = |warnings: &[&str]| {
         let warnings = warnings.iter().map(ToString::to_string).collect();
-        let operation = Operation { warnings, ..operation(Kind::Drain, State::Done) };
-        Output::Membership(Membership::Asked { operation, waited: true }).remarks()
+        let operation = Operation { warnings, ..sample_operation(Kind::Drain, State::Done) };
+        CliOutput::Membership(MembershipOutput::Started { operation, waited: true }).stderr_message()
     };
     let safe = "you can stop it now; `steadfast node undrain 4` returns it to service";
     assert_eq!(drained(&[]).as_deref(), Some(safe));
@@ -136,29 +125,25 @@ fn drain_advises_a_stop_only_when_all_other_nodes_are_up() {
 #[test]
 fn change_already_in_effect_is_no_error() {
     let already = Already { why: "n4 is already drained".to_owned(), operation: None };
-    let output = Output::Membership(Membership::Already(already.clone()));
-    assert_eq!((table(&output).as_str(), output.exit()), ("n4 is already drained\n", Exit::Done));
-    assert_eq!(output.remarks().as_deref(), Some("nothing was changed"));
-    let planned = planned(Plan { already: Some(already), ..empty() });
-    assert_eq!(table(&planned), "n4 is already drained; there is nothing to do\n");
-    assert_eq!(planned.exit(), Exit::Done);
+    let output = CliOutput::Membership(MembershipOutput::AlreadyDone(already.clone()));
+    assert_eq!((render_table(&output).as_str(), output.exit_code()), ("n4 is already drained\n", Exit::Done));
+    assert_eq!(output.stderr_message().as_deref(), Some("nothing was changed"));
+    let planned = planned_output(Plan { already: Some(already), ..empty_plan() });
+    assert_eq!(render_table(&planned), "n4 is already drained; there is nothing to do\n");
+    assert_eq!(planned.exit_code(), Exit::Done);
 }
 
 #[test]
-fn the_history_has_a_line_for_each() {
-    let operations =
-        vec![operation(Kind::Add, State::Done), operation(Kind::Drain, State::Running)];
-    let output = Output::Membership(Membership::History(operations));
-    let text = table(&output);
-    let lines: Vec<Vec<&str>> = text
-        .lines()
-        .map(|line| line.split("  ").map(str::trim).filter(|it| !it.is_empty()).collect())
-        .collect();
-    let first =
-        ["41", "add n4", "2026-11-30 00:37:37", "12.3s", "5", "10.0.0.7", "new disk", "done"];
+fn history_has_one_line_per_operation() {
+    let operations = vec![sample_operation(Kind::Add, State::Done), sample_operation(Kind::Drain, State::Running)];
+    let output = CliOutput::Membership(MembershipOutput::History(operations));
+    let text = render_table(&output);
+    let lines: Vec<Vec<&str>> =
+        text.lines().map(|line| line.split("  ").map(str::trim).filter(|it| !it.is_empty()).collect()).collect();
+    let first = ["41", "add n4", "2026-11-30 00:37:37", "12.3s", "5", "10.0.0.7", "new disk", "done"];
     assert_eq!(lines[1], first);
     assert_eq!(lines[2].last(), Some(&"running, 2 left"));
-    assert_eq!(printed(&output, Format::Raw, PIPE), b"41 41");
-    let none = Output::Membership(Membership::History(Vec::new()));
-    assert_eq!(table(&none), "this cluster has no operations yet\n");
+    assert_eq!(render_to_bytes(&output, OutputFormat::Raw, PIPE), b"41 41");
+    let none = CliOutput::Membership(MembershipOutput::History(Vec::new()));
+    assert_eq!(render_table(&none), "this cluster has no operations yet\n");
 }

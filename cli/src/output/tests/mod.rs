@@ -15,10 +15,10 @@ mod cluster;
 mod membership;
 mod report;
 
-const PIPE: Style = Style { terminal: false, colour: false, unicode: false, width: None };
-const TERMINAL: Style = Style { terminal: true, ..PIPE };
+const PIPE: TerminalStyle = TerminalStyle { is_terminal: false, colour: false, unicode: false, width: None };
+const TERMINAL: TerminalStyle = TerminalStyle { is_terminal: true, ..PIPE };
 
-fn facts() -> Facts {
+fn sample_metadata() -> Facts {
     Facts {
         shard: 1,
         node: 3,
@@ -32,17 +32,12 @@ fn facts() -> Facts {
     }
 }
 
-fn read(value: &'static [u8], meta: bool) -> Output {
-    let found = Found {
-        value: Bytes::from_static(value),
-        etag: "\"7\"".to_owned(),
-        revision: 7,
-        expires_in_ms: None,
-    };
-    Output::Read { key: b"k".to_vec(), read: Read { found: Some(found), facts: facts() }, meta }
+fn read_output(value: &'static [u8], meta: bool) -> CliOutput {
+    let found = Found { value: Bytes::from_static(value), etag: "\"7\"".to_owned(), revision: 7, expires_in_ms: None };
+    CliOutput::Read { key: b"k".to_vec(), read: Read { found: Some(found), facts: sample_metadata() }, meta }
 }
 
-fn printed(output: &Output, format: Format, style: Style) -> Vec<u8> {
+fn render_to_bytes(output: &CliOutput, format: OutputFormat, style: TerminalStyle) -> Vec<u8> {
     let mut out = Vec::new();
     output.write(format, style, &mut out).expect("a vector takes all");
     out
@@ -51,8 +46,8 @@ fn printed(output: &Output, format: Format, style: Style) -> Vec<u8> {
 #[test]
 fn a_value_is_printed_byte_for_byte() {
     let value = b"\x00\xff\r\n\x1b[31m";
-    for format in [Format::Table, Format::Raw] {
-        assert_eq!(printed(&read(value, false), format, PIPE), value);
+    for format in [OutputFormat::Table, OutputFormat::Raw] {
+        assert_eq!(render_to_bytes(&read_output(value, false), format, PIPE), value);
     }
 }
 
@@ -60,18 +55,18 @@ fn a_value_is_printed_byte_for_byte() {
 fn terminal_output_escapes_control_characters() {
     let value = "gr\u{fc}n\u{1b}[31m\r\n\u{9b}2J".as_bytes();
     let shown = "gr\u{fc}n\\x1b[31m\r\n\\u{9b}2J\n".as_bytes();
-    let output = read(value, false);
-    assert_eq!(printed(&output, Format::Table, TERMINAL), shown);
-    assert_eq!(printed(&output, Format::Table, PIPE), value);
-    assert_eq!(printed(&output, Format::Raw, TERMINAL), shown.trim_ascii_end());
-    assert!(printed(&output, Format::Json, TERMINAL).windows(6).any(|it| it == b"\\u009b"));
+    let output = read_output(value, false);
+    assert_eq!(render_to_bytes(&output, OutputFormat::Table, TERMINAL), shown);
+    assert_eq!(render_to_bytes(&output, OutputFormat::Table, PIPE), value);
+    assert_eq!(render_to_bytes(&output, OutputFormat::Raw, TERMINAL), shown.trim_ascii_end());
+    assert!(render_to_bytes(&output, OutputFormat::Json, TERMINAL).windows(6).any(|it| it == b"\\u009b"));
     let key = Some("\u{e9}\u{7}".to_owned());
     let items = vec![ListItem { key, value: Some("a\nb".into()), ..ListItem::default() }];
     let answer = ListAnswer { items, ..ListAnswer::default() };
-    let listed = |values| Output::Data(Data::Listed { answer: answer.clone(), values });
-    let shown = printed(&listed(false), Format::Table, TERMINAL);
+    let listed = |values| CliOutput::Keys(KeyCommandOutput::Listed { answer: answer.clone(), values });
+    let shown = render_to_bytes(&listed(false), OutputFormat::Table, TERMINAL);
     assert_eq!(shown, "\u{e9}\\x07\n".as_bytes());
-    let table = String::from_utf8(printed(&listed(true), Format::Table, TERMINAL)).expect("text");
+    let table = String::from_utf8(render_to_bytes(&listed(true), OutputFormat::Table, TERMINAL)).expect("text");
     assert!(table.contains("\u{e9}\\x07") && table.contains("a\\nb"), "{table}");
 }
 
@@ -90,8 +85,8 @@ fn raw_values_of_many_keys_are_their_bytes() {
     let raw = |results: &[&Item]| {
         let answer = ManyAnswer { results: results.iter().copied().cloned().collect() };
         let keys = vec![b"k".to_vec(); results.len()];
-        let output = Output::Data(Data::Many { keys, answer });
-        (printed(&output, Format::Raw, PIPE), output.exit())
+        let output = CliOutput::Keys(KeyCommandOutput::MultiGet { keys, answer });
+        (render_to_bytes(&output, OutputFormat::Raw, PIPE), output.exit_code())
     };
     assert_eq!(raw(&[&bytes]), (b"\0\xff".to_vec(), Exit::Done));
     assert_eq!(raw(&[&absent]), (Vec::new(), Exit::NotFound));
@@ -102,12 +97,12 @@ fn raw_values_of_many_keys_are_their_bytes() {
 fn command_reply_is_printed_part_by_part() {
     let text = |text: &str| Word::Text(text.to_owned());
     let check = |result: Word, pipe: &[u8], terminal: &[u8], raw: &[u8], exit| {
-        let output = Output::Data(Data::Commanded(Commanded { result, facts: facts() }));
-        assert_eq!(printed(&output, Format::Table, PIPE), pipe);
-        assert_eq!(printed(&output, Format::Table, TERMINAL), terminal);
-        assert_eq!(printed(&output, Format::Raw, PIPE), raw);
-        assert!(!printed(&output, Format::Raw, TERMINAL).contains(&0x1b));
-        assert_eq!((output.exit(), output.remarks().is_some()), (exit, exit != Exit::Done));
+        let output = CliOutput::Keys(KeyCommandOutput::CommandReply(Commanded { result, facts: sample_metadata() }));
+        assert_eq!(render_to_bytes(&output, OutputFormat::Table, PIPE), pipe);
+        assert_eq!(render_to_bytes(&output, OutputFormat::Table, TERMINAL), terminal);
+        assert_eq!(render_to_bytes(&output, OutputFormat::Raw, PIPE), raw);
+        assert!(!render_to_bytes(&output, OutputFormat::Raw, TERMINAL).contains(&0x1b));
+        assert_eq!((output.exit_code(), output.stderr_message().is_some()), (exit, exit != Exit::Done));
     };
     check(Word::Nil, b"", b"", b"", Exit::NotFound);
     check(Word::Integer(-1), b"-1\n", b"-1\n", b"-1", Exit::Done);
@@ -119,78 +114,66 @@ fn command_reply_is_printed_part_by_part() {
 }
 
 #[test]
-fn only_a_terminal_gets_a_line_end() {
-    assert_eq!(printed(&read(b"v", false), Format::Table, TERMINAL), b"v\n");
-    assert_eq!(printed(&read(b"v\n", false), Format::Table, TERMINAL), b"v\n");
-    assert_eq!(printed(&read(b"v", false), Format::Table, PIPE), b"v");
-    assert_eq!(printed(&read(b"v", false), Format::Raw, TERMINAL), b"v");
+fn trailing_newline_is_added_only_on_a_terminal() {
+    assert_eq!(render_to_bytes(&read_output(b"v", false), OutputFormat::Table, TERMINAL), b"v\n");
+    assert_eq!(render_to_bytes(&read_output(b"v\n", false), OutputFormat::Table, TERMINAL), b"v\n");
+    assert_eq!(render_to_bytes(&read_output(b"v", false), OutputFormat::Table, PIPE), b"v");
+    assert_eq!(render_to_bytes(&read_output(b"v", false), OutputFormat::Raw, TERMINAL), b"v");
 }
 
 #[test]
 fn json_keeps_bytes_and_large_numbers() {
-    let json = |output: &Output| -> Value {
-        serde_json::from_slice(&printed(output, Format::Json, PIPE)).expect("JSON")
+    let json = |output: &CliOutput| -> Value {
+        serde_json::from_slice(&render_to_bytes(output, OutputFormat::Json, PIPE)).expect("JSON")
     };
-    let text = json(&read(b"v", false));
+    let text = json(&read_output(b"v", false));
     assert_eq!((&text["key"], &text["value"]), (&json!("k"), &json!("v")));
     assert_eq!(text["revision"], json!("7"));
-    let bytes = json(&read(b"\xff", false));
+    let bytes = json(&read_output(b"\xff", false));
     assert_eq!((bytes.get("value"), &bytes["value64"]), (None, &json!("_w")));
-    assert_eq!(json(&read(b"v", true)).get("value"), None);
+    assert_eq!(json(&read_output(b"v", true)).get("value"), None);
 }
 
 #[test]
-fn a_missing_key_is_silence_on_stdout_and_exit_code_3() {
-    let read = Read { found: None, facts: facts() };
-    let output = Output::Read { key: b"a\xff".to_vec(), read, meta: false };
-    assert!(printed(&output, Format::Table, TERMINAL).is_empty());
-    assert!(printed(&output, Format::Raw, TERMINAL).is_empty());
-    assert_eq!(output.remarks().as_deref(), Some("there is no key a\\xff"));
-    assert_eq!(output.exit(), Exit::NotFound);
+fn missing_key_prints_nothing_and_exits_with_3() {
+    let read = Read { found: None, facts: sample_metadata() };
+    let output = CliOutput::Read { key: b"a\xff".to_vec(), read, meta: false };
+    assert!(render_to_bytes(&output, OutputFormat::Table, TERMINAL).is_empty());
+    assert!(render_to_bytes(&output, OutputFormat::Raw, TERMINAL).is_empty());
+    assert_eq!(output.stderr_message().as_deref(), Some("there is no key a\\xff"));
+    assert_eq!(output.exit_code(), Exit::NotFound);
 }
 
 #[test]
 fn writes_print_the_new_version() {
-    let stored = Stored {
-        created: true,
-        etag: "\"7\"".to_owned(),
-        revision: 7,
-        expires_in_ms: None,
-        facts: facts(),
-    };
-    let output = Output::Stored { key: b"k".to_vec(), stored };
-    assert_eq!(printed(&output, Format::Table, PIPE), b"created, now version \"7\"\n");
-    assert_eq!(printed(&output, Format::Raw, PIPE), b"\"7\"");
-    let deleted = Deleted { existed: false, revision: 7, facts: facts() };
-    let output = Output::Deleted { key: b"k".to_vec(), deleted };
-    assert_eq!(printed(&output, Format::Table, PIPE), b"was not there\n");
-    assert_eq!(output.exit(), Exit::Done);
+    let stored =
+        Stored { created: true, etag: "\"7\"".to_owned(), revision: 7, expires_in_ms: None, facts: sample_metadata() };
+    let output = CliOutput::Stored { key: b"k".to_vec(), stored };
+    assert_eq!(render_to_bytes(&output, OutputFormat::Table, PIPE), b"created, now version \"7\"\n");
+    assert_eq!(render_to_bytes(&output, OutputFormat::Raw, PIPE), b"\"7\"");
+    let deleted = Deleted { existed: false, revision: 7, facts: sample_metadata() };
+    let output = CliOutput::Deleted { key: b"k".to_vec(), deleted };
+    assert_eq!(render_to_bytes(&output, OutputFormat::Table, PIPE), b"was not there\n");
+    assert_eq!(output.exit_code(), Exit::Done);
 }
 
 #[test]
 fn meta_shows_the_response_metadata() {
-    let text = String::from_utf8(printed(&read(b"v", true), Format::Table, PIPE)).expect("text");
-    for (name, value) in
-        [("etag", "\"7\""), ("answered by", "n3"), ("leader", "n2"), ("term", "5.2")]
-    {
+    let text = String::from_utf8(render_to_bytes(&read_output(b"v", true), OutputFormat::Table, PIPE)).expect("text");
+    for (name, value) in [("etag", "\"7\""), ("answered by", "n3"), ("leader", "n2"), ("term", "5.2")] {
         let line = text.lines().find(|line| line.trim_start().starts_with(name)).expect(name);
         assert!(line.trim_end().ends_with(value), "{line}");
     }
 }
 
 #[test]
-fn a_sum_is_printed_alone_and_with_its_version_in_json() {
-    let answer = IncrAnswer {
-        value: Exact(i64::MIN),
-        created: true,
-        revision: Exact(7),
-        expires_in_ms: Some(9),
-    };
-    let counted = Counted { answer, facts: facts() };
-    let output = Output::Data(Data::Counted { key: b"k".to_vec(), counted });
-    assert_eq!(printed(&output, Format::Table, PIPE), b"-9223372036854775808\n");
-    assert_eq!(printed(&output, Format::Raw, PIPE), b"-9223372036854775808");
-    let json: Value = serde_json::from_slice(&printed(&output, Format::Json, PIPE)).expect("JSON");
+fn incr_prints_the_value_and_json_adds_its_version() {
+    let answer = IncrAnswer { value: Exact(i64::MIN), created: true, revision: Exact(7), expires_in_ms: Some(9) };
+    let counted = Counted { answer, facts: sample_metadata() };
+    let output = CliOutput::Keys(KeyCommandOutput::Incremented { key: b"k".to_vec(), counted });
+    assert_eq!(render_to_bytes(&output, OutputFormat::Table, PIPE), b"-9223372036854775808\n");
+    assert_eq!(render_to_bytes(&output, OutputFormat::Raw, PIPE), b"-9223372036854775808");
+    let json: Value = serde_json::from_slice(&render_to_bytes(&output, OutputFormat::Json, PIPE)).expect("JSON");
     assert_eq!(json["value"], json!("-9223372036854775808"), "a string keeps its digits");
     assert_eq!((&json["revision"], &json["key"]), (&json!("7"), &json!("k")));
 }

@@ -1,13 +1,13 @@
 use crate::api::cluster::{
-    ClusterView, NodeState, NodeView, Position, ReplicaDetails, Role, ShardDetails, ShardView,
-    ShardsView, Unreachable, Warning,
+    ClusterView, NodeState, NodeView, Position, ReplicaDetails, Role, ShardDetails, ShardView, ShardsView, Unreachable,
+    Warning,
 };
 use crate::exit::Exit;
-use crate::output::Output;
-use crate::output::report::{EndpointReport, Report, Verdict};
+use crate::output::CliOutput;
+use crate::output::report::{ClusterHealthVerdict, ClusterReport, EndpointReport};
 
 /// The view of `node` in a cluster of three, of which it hears those in `hears`.
-fn view(node: u32, role: Role, hears: &[u32]) -> ClusterView {
+fn cluster_view(node: u32, role: Role, hears: &[u32]) -> ClusterView {
     let heard = |id: u32| match id {
         _ if id == node => Some(0),
         _ if hears.contains(&id) => Some(700),
@@ -51,47 +51,47 @@ fn view(node: u32, role: Role, hears: &[u32]) -> ClusterView {
     }
 }
 
-fn report(views: Vec<Result<ClusterView, &str>>) -> Report {
+fn report_from_views(views: Vec<Result<ClusterView, &str>>) -> ClusterReport {
     let witness = |(n, view): (usize, Result<ClusterView, &str>)| EndpointReport {
         endpoint: format!("http://e{n}:7301"),
         view: view.map_err(str::to_owned),
     };
-    Report::of(views.into_iter().enumerate().map(witness).collect())
+    ClusterReport::from_endpoint_reports(views.into_iter().enumerate().map(witness).collect())
 }
 
 #[track_caller]
-fn check(report: &Report, verdict: Verdict, headline: &str) {
+fn assert_verdict(report: &ClusterReport, verdict: ClusterHealthVerdict, headline: &str) {
     assert_eq!(report.verdict, verdict);
     assert_eq!(report.headline(), headline);
-    let exit = Output::Status(report.clone()).exit();
-    let expected = if verdict == Verdict::Healthy { Exit::Done } else { Exit::Unhealthy };
+    let exit = CliOutput::Status(report.clone()).exit_code();
+    let expected = if verdict == ClusterHealthVerdict::Healthy { Exit::Done } else { Exit::Unhealthy };
     assert_eq!(exit, expected);
 }
 
 #[test]
 fn three_nodes_and_a_leader_are_healthy() {
     let views = vec![
-        Ok(view(1, Role::Leader, &[2, 3])),
-        Ok(view(2, Role::Follower, &[1, 3])),
-        Ok(view(3, Role::Follower, &[1, 2])),
+        Ok(cluster_view(1, Role::Leader, &[2, 3])),
+        Ok(cluster_view(2, Role::Follower, &[1, 3])),
+        Ok(cluster_view(3, Role::Follower, &[1, 2])),
     ];
     let headline = "healthy: 3/3 nodes, 1/1 shards led, can lose 1 more node";
-    check(&report(views), Verdict::Healthy, headline);
+    assert_verdict(&report_from_views(views), ClusterHealthVerdict::Healthy, headline);
 }
 
 #[test]
-fn the_leader_alone_can_vouch_for_the_others() {
-    let views = vec![Ok(view(1, Role::Leader, &[2, 3])), Err("refused"), Err("refused")];
-    let report = report(views);
+fn leaders_view_alone_shows_the_cluster_healthy() {
+    let views = vec![Ok(cluster_view(1, Role::Leader, &[2, 3])), Err("refused"), Err("refused")];
+    let report = report_from_views(views);
     assert_eq!(report.silent.len(), 2);
     let state = "up, seen by peers 700 ms ago; unreachable from here";
     assert_eq!(report.nodes[1].state, state);
     let headline = "healthy: 3/3 nodes, 1/1 shards led, can lose 1 more node";
-    check(&report, Verdict::Healthy, headline);
+    assert_verdict(&report, ClusterHealthVerdict::Healthy, headline);
 }
 
 /// Shard `id`, which `leader` leads, as a node has heard of it.
-fn heard(id: u32, leader: Option<u32>, told_ms_ago: u64) -> ShardDetails {
+fn peer_reported_shard(id: u32, leader: Option<u32>, told_ms_ago: u64) -> ShardDetails {
     let replica = |node: u32| ReplicaDetails {
         node,
         told_ms_ago: Some(told_ms_ago),
@@ -106,9 +106,9 @@ fn heard(id: u32, leader: Option<u32>, told_ms_ago: u64) -> ShardDetails {
 
 /// As behind a router that lets one of the nodes be reached.
 #[test]
-fn status_uses_what_one_node_heard_when_others_are_silent() {
+fn status_uses_peer_reports_for_unresponsive_nodes() {
     let witnesses = |hears| {
-        let mut follower = view(2, Role::Follower, hears);
+        let mut follower = cluster_view(2, Role::Follower, hears);
         follower.shards[0].leader = Some(3);
         follower.shards[0].term = "6.3".to_owned();
         vec![
@@ -118,20 +118,19 @@ fn status_uses_what_one_node_heard_when_others_are_silent() {
     };
     // Shard 7 has no replica at the node that answers.
     let told = |leader| ShardsView {
-        shards: vec![heard(1, leader, 600), heard(7, leader, 600)],
+        shards: vec![peer_reported_shard(1, leader, 600), peer_reported_shard(7, leader, 600)],
         ..ShardsView::default()
     };
-    let all = Report::with_peer_reports(witnesses(&[1, 3]), &[told(Some(3))]);
+    let all = ClusterReport::with_peer_reports(witnesses(&[1, 3]), &[told(Some(3))]);
     let headline = "healthy: 3/3 nodes, 2/2 shards led, can lose 1 more node";
-    check(&all, Verdict::Healthy, headline);
+    assert_verdict(&all, ClusterHealthVerdict::Healthy, headline);
     assert_eq!(all.nodes[2].leads, 2);
     assert_eq!((all.shards[0].leader, all.shards[0].term.as_str()), (Some(3), "6.3"));
     assert_eq!(all.shards[0].replicas[&3].role, Role::Leader);
     // A dead node's last report does not count.
-    let alone = Report::with_peer_reports(witnesses(&[]), &[told(None)]);
-    let headline =
-        "unavailable: 1/3 nodes, 0/2 shards led; a shard without a leader serves no keys";
-    check(&alone, Verdict::Unavailable, headline);
+    let alone = ClusterReport::with_peer_reports(witnesses(&[]), &[told(None)]);
+    let headline = "unavailable: 1/3 nodes, 0/2 shards led; a shard without a leader serves no keys";
+    assert_verdict(&alone, ClusterHealthVerdict::Unavailable, headline);
     assert_eq!(alone.shards[0].replicas.len(), 1);
     assert_eq!((alone.shards[1].voters.len(), alone.shards[1].voters_up.len()), (3, 1));
 }
@@ -139,24 +138,24 @@ fn status_uses_what_one_node_heard_when_others_are_silent() {
 #[test]
 fn a_dead_follower_degrades_the_cluster() {
     let views = vec![
-        Ok(view(1, Role::Leader, &[2])),
-        Ok(view(2, Role::Follower, &[1])),
+        Ok(cluster_view(1, Role::Leader, &[2])),
+        Ok(cluster_view(2, Role::Follower, &[1])),
         Err("connection refused"),
     ];
-    let report = report(views);
+    let report = report_from_views(views);
     let headline = "degraded: 2/3 nodes, 1/1 shards led, can lose no more nodes";
-    check(&report, Verdict::Degraded, headline);
+    assert_verdict(&report, ClusterHealthVerdict::Degraded, headline);
     assert_eq!(report.nodes[2].state, "down: last seen 60 s ago");
     assert_eq!(report.shards[0].voters_up, [1, 2]);
 }
 
 /// Peers notice a failed connection in milliseconds, but its last heartbeat stays recent for seconds.
 #[test]
-fn a_voter_does_not_count_once_a_try_to_reach_it_has_failed() {
-    let mut views = [view(1, Role::Leader, &[2, 3]), view(2, Role::Follower, &[1, 3])];
+fn voter_counts_as_down_after_a_failed_connection() {
+    let mut views = [cluster_view(1, Role::Leader, &[2, 3]), cluster_view(2, Role::Follower, &[1, 3])];
     let up = |views: &[ClusterView; 2]| {
         let [one, two] = views.clone();
-        report(vec![Ok(one), Ok(two), Err("refused")]).shards[0].voters_up.clone()
+        report_from_views(vec![Ok(one), Ok(two), Err("refused")]).shards[0].voters_up.clone()
     };
     assert_eq!(up(&views), [1, 2, 3], "its peers are in touch with it, though it did not answer");
     let why = "n3:7401: connection refused".to_owned();
@@ -169,23 +168,23 @@ fn a_voter_does_not_count_once_a_try_to_reach_it_has_failed() {
 
 #[test]
 fn node_that_has_not_joined_does_not_count_as_down() {
-    let mut views = [1, 2].map(|node| view(node, Role::Follower, &[1, 2]));
-    views[0] = view(1, Role::Leader, &[2]);
+    let mut views = [1, 2].map(|node| cluster_view(node, Role::Follower, &[1, 2]));
+    views[0] = cluster_view(1, Role::Leader, &[2]);
     for view in &mut views {
         view.nodes[2].state = NodeState::Joining;
         view.shards[0].voters = vec![1, 2];
     }
     let headline = "healthy: 2/2 nodes, 1/1 shards led, can lose no more nodes";
-    check(&report(views.map(Ok).into()), Verdict::Healthy, headline);
+    assert_verdict(&report_from_views(views.map(Ok).into()), ClusterHealthVerdict::Healthy, headline);
 }
 
 #[test]
 fn node_phases_come_from_the_newest_map() {
-    let (mut old, mut new) = (view(1, Role::Leader, &[2, 3]), view(2, Role::Follower, &[1, 3]));
+    let (mut old, mut new) = (cluster_view(1, Role::Leader, &[2, 3]), cluster_view(2, Role::Follower, &[1, 3]));
     (old.map_version, old.paused) = (40, true);
     old.nodes[2].state = NodeState::Draining;
     new.nodes[2].state = NodeState::Leaving;
-    let report = report(vec![Ok(old), Ok(new)]);
+    let report = report_from_views(vec![Ok(old), Ok(new)]);
     assert_eq!((report.nodes[2].phase, report.paused), (NodeState::Leaving, false));
     assert_eq!(report.newest.as_deref(), Some("http://e1:7301"));
 }
@@ -194,63 +193,62 @@ fn node_phases_come_from_the_newest_map() {
 fn status_is_degraded_when_a_node_cannot_reach_another() {
     let refused = |for_ms| Unreachable { for_ms, why: "n2:7401: this is n1, not n2".to_owned() };
     for (for_ms, counts) in [(1_000, false), (10_000, true)] {
-        let mut leader = view(1, Role::Leader, &[2, 3]);
+        let mut leader = cluster_view(1, Role::Leader, &[2, 3]);
         leader.nodes[1].unreachable = Some(refused(for_ms));
         let views = vec![
             Ok(leader),
-            Ok(view(2, Role::Follower, &[1, 3])),
-            Ok(view(3, Role::Follower, &[1, 2])),
+            Ok(cluster_view(2, Role::Follower, &[1, 3])),
+            Ok(cluster_view(3, Role::Follower, &[1, 2])),
         ];
-        let report = report(views);
+        let report = report_from_views(views);
         let (verdict, state) = if counts {
             let state = "up; node 1 cannot reach it at n2:7401: this is n1, not n2";
-            (Verdict::Degraded, state)
+            (ClusterHealthVerdict::Degraded, state)
         } else {
-            (Verdict::Healthy, "up")
+            (ClusterHealthVerdict::Healthy, "up")
         };
         assert_eq!((report.verdict, report.nodes[1].state.as_str()), (verdict, state));
     }
 }
 
 #[test]
-fn a_leader_that_followers_only_remember_does_not_count() {
+fn leader_known_only_to_followers_does_not_count() {
     let views = vec![
         Err("connection refused"),
-        Ok(view(2, Role::Follower, &[3])),
-        Ok(view(3, Role::Follower, &[2])),
+        Ok(cluster_view(2, Role::Follower, &[3])),
+        Ok(cluster_view(3, Role::Follower, &[2])),
     ];
-    let headline =
-        "unavailable: 2/3 nodes, 0/1 shards led; a shard without a leader serves no keys";
-    check(&report(views), Verdict::Unavailable, headline);
+    let headline = "unavailable: 2/3 nodes, 0/1 shards led; a shard without a leader serves no keys";
+    assert_verdict(&report_from_views(views), ClusterHealthVerdict::Unavailable, headline);
 }
 
 #[test]
-fn a_leader_without_a_majority_does_not_count_either() {
-    let mut lonely = view(1, Role::Leader, &[]);
+fn leader_without_a_quorum_does_not_count() {
+    let mut lonely = cluster_view(1, Role::Leader, &[]);
     lonely.shards[0].confirmed_ms_ago = Some(10_000);
-    let report = report(vec![Ok(lonely), Err("timeout"), Err("timeout")]);
-    assert_eq!((report.verdict, report.can_lose), (Verdict::Unavailable, 0));
+    let report = report_from_views(vec![Ok(lonely), Err("timeout"), Err("timeout")]);
+    assert_eq!((report.verdict, report.can_lose), (ClusterHealthVerdict::Unavailable, 0));
     assert_eq!(report.shards[0].leader, None);
 }
 
 #[test]
-fn of_two_leaders_the_newer_counts() {
-    let mut old = view(2, Role::Leader, &[1, 3]);
+fn leader_with_the_higher_term_wins() {
+    let mut old = cluster_view(2, Role::Leader, &[1, 3]);
     old.shards[0].term = "4.2".to_owned();
-    let report = report(vec![Ok(old), Ok(view(1, Role::Leader, &[2, 3]))]);
+    let report = report_from_views(vec![Ok(old), Ok(cluster_view(1, Role::Leader, &[2, 3]))]);
     assert_eq!((report.shards[0].leader, report.shards[0].term.as_str()), (Some(1), "5.1"));
 }
 
 #[test]
 fn status_shows_a_nodes_own_report() {
-    let mut late = view(3, Role::Follower, &[1, 2]);
+    let mut late = cluster_view(3, Role::Follower, &[1, 2]);
     late.unready = Some("catching up".to_owned());
     late.shards[0].applied = None;
-    let mut halted = view(2, Role::Halted, &[1, 3]);
+    let mut halted = cluster_view(2, Role::Halted, &[1, 3]);
     halted.stopping = true;
-    let report = report(vec![Ok(view(1, Role::Leader, &[2, 3])), Ok(halted), Ok(late)]);
+    let report = report_from_views(vec![Ok(cluster_view(1, Role::Leader, &[2, 3])), Ok(halted), Ok(late)]);
     let headline = "degraded: 1/3 nodes, 1/1 shards led, 1 replica halted, can lose no more nodes";
-    check(&report, Verdict::Degraded, headline);
+    assert_verdict(&report, ClusterHealthVerdict::Degraded, headline);
     assert_eq!(report.nodes[1].state, "stopping");
     assert_eq!(report.nodes[2].state, "not ready: catching up");
     assert_eq!(report.shards[0].behind[&3], 10);
@@ -258,41 +256,36 @@ fn status_shows_a_nodes_own_report() {
 
 #[test]
 fn an_endpoint_that_is_named_twice_counts_once() {
-    let views = vec![Ok(view(1, Role::Leader, &[2, 3])), Ok(view(1, Role::Leader, &[2, 3]))];
-    assert_eq!(report(views).nodes.len(), 3);
+    let views = vec![Ok(cluster_view(1, Role::Leader, &[2, 3])), Ok(cluster_view(1, Role::Leader, &[2, 3]))];
+    assert_eq!(report_from_views(views).nodes.len(), 3);
 }
 
 #[test]
-fn status_tells_no_cluster_two_clusters_and_no_answer_apart() {
-    let stranger = ClusterView {
-        cluster: None,
-        node: None,
-        nodes: vec![],
-        shards: vec![],
-        ..view(1, Role::Learner, &[])
-    };
-    let not_founded = report(vec![Ok(stranger), Err("refused")]);
-    assert_eq!(not_founded.verdict, Verdict::NotFounded);
+fn status_distinguishes_no_cluster_two_clusters_and_no_response() {
+    let stranger =
+        ClusterView { cluster: None, node: None, nodes: vec![], shards: vec![], ..cluster_view(1, Role::Learner, &[]) };
+    let not_founded = report_from_views(vec![Ok(stranger), Err("refused")]);
+    assert_eq!(not_founded.verdict, ClusterHealthVerdict::NotFounded);
     assert!(not_founded.headline().contains("steadfast cluster init"));
-    let mut foreign = view(1, Role::Leader, &[2, 3]);
+    let mut foreign = cluster_view(1, Role::Leader, &[2, 3]);
     foreign.cluster = Some("c2".to_owned());
-    let mixed = report(vec![Ok(foreign), Ok(view(1, Role::Leader, &[2, 3]))]);
-    assert_eq!(mixed.verdict, Verdict::Mixed);
-    assert_eq!(report(vec![Err("refused")]).verdict, Verdict::Unreachable);
+    let mixed = report_from_views(vec![Ok(foreign), Ok(cluster_view(1, Role::Leader, &[2, 3]))]);
+    assert_eq!(mixed.verdict, ClusterHealthVerdict::Mixed);
+    assert_eq!(report_from_views(vec![Err("refused")]).verdict, ClusterHealthVerdict::Unreachable);
 }
 
 #[test]
 fn a_node_that_peers_report_as_catching_up_does_not_count() {
-    let mut leader = view(1, Role::Leader, &[2, 3]);
+    let mut leader = cluster_view(1, Role::Leader, &[2, 3]);
     leader.nodes[2].unready = Some("shard s1 is catching up".to_owned());
-    let follower = view(2, Role::Follower, &[1, 3]);
-    let hidden = report(vec![Ok(leader.clone()), Ok(follower.clone()), Err("no route")]);
+    let follower = cluster_view(2, Role::Follower, &[1, 3]);
+    let hidden = report_from_views(vec![Ok(leader.clone()), Ok(follower.clone()), Err("no route")]);
     let headline = "degraded: 2/3 nodes, 1/1 shards led, can lose no more nodes";
-    check(&hidden, Verdict::Degraded, headline);
+    assert_verdict(&hidden, ClusterHealthVerdict::Degraded, headline);
     assert_eq!(hidden.nodes[2].state, "not ready: shard s1 is catching up; unreachable from here");
-    let own = view(3, Role::Follower, &[1, 2]);
-    let asked = report(vec![Ok(leader), Ok(follower), Ok(own)]);
-    assert_eq!(asked.verdict, Verdict::Healthy, "its own word is newer");
+    let own = cluster_view(3, Role::Follower, &[1, 2]);
+    let asked = report_from_views(vec![Ok(leader), Ok(follower), Ok(own)]);
+    assert_eq!(asked.verdict, ClusterHealthVerdict::Healthy, "its own word is newer");
 }
 
 #[test]
@@ -303,10 +296,10 @@ fn warnings_are_listed_once_and_leave_the_verdict_alone() {
         what: String::new(),
         next: String::new(),
     };
-    let mut views = [view(1, Role::Leader, &[2, 3]), view(2, Role::Follower, &[1, 3])];
+    let mut views = [cluster_view(1, Role::Leader, &[2, 3]), cluster_view(2, Role::Follower, &[1, 3])];
     (views[0].warnings, views[1].warnings) = (vec![full(&[1])], vec![full(&[1, 2])]);
-    let report = report(views.map(Ok).into());
+    let report = report_from_views(views.map(Ok).into());
     assert_eq!(report.warnings, [full(&[1, 2])]);
     let headline = "healthy: 3/3 nodes, 1/1 shards led, can lose 1 more node; memory is full";
-    check(&report, Verdict::Healthy, headline);
+    assert_verdict(&report, ClusterHealthVerdict::Healthy, headline);
 }

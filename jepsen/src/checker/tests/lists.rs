@@ -5,34 +5,32 @@ use std::collections::VecDeque;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::histories::{Script, begin};
+use super::histories::{HistoryBuilder, new_history};
 
-fn event(script: Script, process: usize, kind: &str, function: &str, value: &str) -> Script {
-    script.event(&format!(
-        r#""process":{process},"type":"{kind}","f":"{function}","key":"k","value":{value}"#
-    ))
+fn add_event(script: HistoryBuilder, process: usize, kind: &str, function: &str, value: &str) -> HistoryBuilder {
+    script.event(&format!(r#""process":{process},"type":"{kind}","f":"{function}","key":"k","value":{value}"#))
 }
 
 /// Checks operations that follow each other. `7>1` pushes 7 and is told 1, `>7` reads or pops 7; the result `?` is
 /// unknown, and `!` a refusal.
 #[track_caller]
-fn judge(checker: &str, operations: &str, verdict: &str, why: &str) {
-    let mut script = begin();
+fn assert_list_verdict(checker: &str, operations: &str, verdict: &str, why: &str) {
+    let mut script = new_history();
     for (process, operation) in operations.split(' ').enumerate() {
         let (item, result) = operation.split_once('>').unwrap();
-        let function = function(checker, !item.is_empty());
+        let function = function_name(checker, !item.is_empty());
         let item = if item.is_empty() { "null" } else { item };
-        script = event(script, process, "invoke", function, item);
+        script = add_event(script, process, "invoke", function, item);
         script = match result {
-            "?" => event(script, process, "info", function, "null"),
-            "!" => event(script, process, "fail", function, "null"),
-            _ => event(script, process, "ok", function, result),
+            "?" => add_event(script, process, "info", function, "null"),
+            "!" => add_event(script, process, "fail", function, "null"),
+            _ => add_event(script, process, "ok", function, result),
         };
     }
-    script.is(checker, verdict, why);
+    script.assert_verdict(checker, verdict, why);
 }
 
-fn function(checker: &str, pushes: bool) -> &'static str {
+fn function_name(checker: &str, pushes: bool) -> &'static str {
     let names = if checker == "queue" { ["dequeue", "enqueue"] } else { ["range", "append"] };
     names[usize::from(pushes)]
 }
@@ -50,10 +48,10 @@ fn append_checker_catches_each_anomaly() {
         ("7>! >[7]", "refused"),
         (">[7] 7>1", "not pushed yet"),
     ] {
-        judge("append", operations, "invalid", why);
+        assert_list_verdict("append", operations, "invalid", why);
     }
-    judge("append", "6>? 7>? 8>1 >[8] >[8,7]", "valid", "");
-    judge("append", "7>1 >[7] 8>2", "unknown", "never read");
+    assert_list_verdict("append", "6>? 7>? 8>1 >[8] >[8,7]", "valid", "");
+    assert_list_verdict("append", "7>1 >[7] 8>2", "unknown", "never read");
 }
 
 #[test]
@@ -70,15 +68,15 @@ fn queue_checker_catches_each_anomaly() {
         ("7>! >7", "refused"),
         (">7 7>1", "not pushed yet"),
     ] {
-        judge("queue", operations, "invalid", why);
+        assert_list_verdict("queue", operations, "invalid", why);
     }
-    judge("queue", ">? 6>? 7>1 8>? >null >8 >null", "valid", "");
-    judge("queue", "7>1 8>2 >7", "unknown", "never read");
+    assert_list_verdict("queue", ">? 6>? 7>1 8>? >null >8 >null", "valid", "");
+    assert_list_verdict("queue", "7>1 8>2 >7", "unknown", "never read");
 }
 
 /// Four clients use a real list: each operation begins, takes effect and ends at random moments.
-fn concurrent(checker: &str, random: &mut StdRng) -> Script {
-    let (mut script, mut list) = (begin(), VecDeque::new());
+fn simulate_concurrent_clients(checker: &str, random: &mut StdRng) -> HistoryBuilder {
+    let (mut script, mut list) = (new_history(), VecDeque::new());
     let mut clients: [Option<(usize, bool, Option<String>)>; 4] = Default::default();
     for step in 0..120 {
         let client = &mut clients[random.random_range(0..4)];
@@ -86,11 +84,11 @@ fn concurrent(checker: &str, random: &mut StdRng) -> Script {
             None => {
                 let pushes = random.random();
                 let item = if pushes { step.to_string() } else { "null".to_owned() };
-                script = event(script, step, "invoke", function(checker, pushes), &item);
+                script = add_event(script, step, "invoke", function_name(checker, pushes), &item);
                 *client = Some((step, pushes, None));
             }
             Some((id, pushes, _)) if random.random_bool(0.1) => {
-                script = event(script, id, "info", function(checker, pushes), "null");
+                script = add_event(script, id, "info", function_name(checker, pushes), "null");
             }
             Some((id, pushes, None)) => {
                 list.extend(pushes.then_some(id));
@@ -102,7 +100,7 @@ fn concurrent(checker: &str, random: &mut StdRng) -> Script {
                 *client = Some((id, pushes, Some(result.to_string())));
             }
             Some((id, pushes, Some(result))) => {
-                script = event(script, id, "ok", function(checker, pushes), &result);
+                script = add_event(script, id, "ok", function_name(checker, pushes), &result);
             }
         }
     }
@@ -110,12 +108,12 @@ fn concurrent(checker: &str, random: &mut StdRng) -> Script {
 }
 
 #[test]
-fn list_checkers_raise_no_false_alarm() {
+fn list_checkers_accept_valid_concurrent_histories() {
     for seed in 0..100 {
         for checker in ["append", "queue"] {
             let found =
-                concurrent(checker, &mut StdRng::seed_from_u64(seed)).says(checker).unwrap();
-            assert_ne!(found.verdict.word(), "invalid", "seed {seed}: {found:?}");
+                simulate_concurrent_clients(checker, &mut StdRng::seed_from_u64(seed)).finding_of(checker).unwrap();
+            assert_ne!(found.verdict.as_str(), "invalid", "seed {seed}: {found:?}");
         }
     }
 }

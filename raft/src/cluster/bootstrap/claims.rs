@@ -18,108 +18,109 @@ use std::sync::Arc;
 use bytes::Bytes;
 use steadfast_codec::types::{ClusterId, NodeId, ShardId};
 
-use super::{Bootstrap, Turn};
-use crate::cluster::membership::ReleaseError;
-use crate::node::directory::identity::ClaimError;
-use crate::node::replicas::Assignment;
-use crate::transport::bootstrap::{Claim, Release, Verdict};
-use crate::transport::frame::{Reason, Refused};
+use super::{BootstrapLockGuard, ClusterBootstrapper};
+use crate::cluster::membership::ReleaseClaimError;
+use crate::node::directory::identity::DirectoryClaimError;
+use crate::node::replicas::ReplicaAssignment;
+use crate::transport::bootstrap::{BootstrapClaim, ClaimResponse, ReleaseClaimRequest};
+use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 
-impl Bootstrap {
-    pub(crate) async fn handle_claim(&self, body: Bytes) -> Result<Verdict, Refused> {
-        let claim = Claim::decode(body)?;
+impl ClusterBootstrapper {
+    pub(crate) async fn handle_claim(&self, body: Bytes) -> Result<ClaimResponse, PeerRequestRefusal> {
+        let claim = BootstrapClaim::decode(body)?;
         self.check_not_failed()?;
         let listed = claim.nodes.iter().find(|(node, _)| *node == claim.node);
         if listed.is_none_or(|(_, address)| *address != self.ctx.config.peer_advertise) {
-            return Ok(Verdict::Refused(format!(
+            return Ok(ClaimResponse::Refused(format!(
                 "it is advertised as {}, so list it under that address",
                 self.ctx.config.peer_advertise
             )));
         }
-        match self.ctx.directory.claim(claim.clone()).await {
+        match self.ctx.directory.accept_claim(claim.clone()).await {
             Ok(_) => {}
-            Err(ClaimError::Taken { node, cluster }) if cluster == claim.cluster => {
-                return Ok(Verdict::Refused(held(node, cluster)));
+            Err(DirectoryClaimError::AlreadyClaimed { node, cluster }) if cluster == claim.cluster => {
+                return Ok(ClaimResponse::Refused(already_member_message(node, cluster)));
             }
-            Err(ClaimError::Taken { node, cluster }) => {
-                return Ok(Verdict::Taken(held(node, cluster)));
+            Err(DirectoryClaimError::AlreadyClaimed { node, cluster }) => {
+                return Ok(ClaimResponse::InOtherCluster(already_member_message(node, cluster)));
             }
-            Err(error @ ClaimError::NoRoom(_)) => return Err(not_now(error.to_string())),
-            Err(error @ ClaimError::Io(_)) => {
+            Err(error @ DirectoryClaimError::DiskFull(_)) => return Err(retry_later_refusal(error.to_string())),
+            Err(error @ DirectoryClaimError::Io(_)) => {
                 self.ctx.tasks.fail(error.to_string());
-                return Err(not_now(error.to_string()));
+                return Err(retry_later_refusal(error.to_string()));
             }
         }
         // The claim is held from here on, whatever becomes of the rest.
-        self.membership.join().await.map(|()| Verdict::Done).map_err(not_now)
+        self.membership.join_cluster().await.map(|()| ClaimResponse::Done).map_err(retry_later_refusal)
     }
 
-    pub(crate) async fn handle_release(&self, body: Bytes) -> Result<Verdict, Refused> {
-        let Release { cluster } = Release::decode(body)?;
+    pub(crate) async fn handle_release(&self, body: Bytes) -> Result<ClaimResponse, PeerRequestRefusal> {
+        let ReleaseClaimRequest { cluster } = ReleaseClaimRequest::decode(body)?;
         self.check_not_failed()?;
         match self.ctx.directory.member() {
-            None => return Ok(Verdict::Done),
+            None => return Ok(ClaimResponse::Done),
             Some(member) if member.cluster != cluster => {
-                return Ok(Verdict::Taken(held(member.node, member.cluster)));
+                return Ok(ClaimResponse::InOtherCluster(already_member_message(member.node, member.cluster)));
             }
             Some(_) => {}
         }
         // A bootstrap running here would go on to claim others, and nobody would release those.
-        let Ok(turn) = Arc::clone(&self.turn).try_lock_owned() else {
-            return Err(not_now("it is still bootstrapping that cluster".into()));
+        let Ok(turn) = Arc::clone(&self.lock).try_lock_owned() else {
+            return Err(retry_later_refusal("it is still bootstrapping that cluster".into()));
         };
-        match self.release(cluster, turn).await {
-            Ok(()) => Ok(Verdict::Done),
-            Err(error @ ReleaseError::Bootstrapped) => Ok(Verdict::Refused(error.to_string())),
-            Err(ReleaseError::Unknown(why)) => Err(not_now(why)),
+        match self.release_own_claim(cluster, turn).await {
+            Ok(()) => Ok(ClaimResponse::Done),
+            Err(error @ ReleaseClaimError::Bootstrapped) => Ok(ClaimResponse::Refused(error.to_string())),
+            Err(ReleaseClaimError::Unknown(why)) => Err(retry_later_refusal(why)),
         }
     }
 
-    /// Answers the request to create the meta shard's group.
-    pub(crate) async fn handle_initialize(&self, body: Bytes) -> Result<Verdict, Refused> {
-        let Release { cluster } = Release::decode(body)?;
+    pub(crate) async fn handle_initialize(&self, body: Bytes) -> Result<ClaimResponse, PeerRequestRefusal> {
+        let ReleaseClaimRequest { cluster } = ReleaseClaimRequest::decode(body)?;
         match self.ctx.directory.member() {
-            Some(member) if member.cluster == cluster => Ok(self.initialize_meta().await),
-            Some(_) | None => Ok(Verdict::Refused("this node is not in that cluster".into())),
+            Some(member) if member.cluster == cluster => Ok(self.initialize_meta_shard().await),
+            Some(_) | None => Ok(ClaimResponse::Refused("this node is not in that cluster".into())),
         }
     }
 
     /// Creates the meta shard's group, unless it exists.
-    pub(super) async fn initialize_meta(&self) -> Verdict {
-        let (Some(claim), Some(shard)) =
-            (self.ctx.directory.claimed(), self.replicas.get(ShardId::META))
-        else {
-            return Verdict::Refused("this node belongs to no cluster".into());
+    pub(super) async fn initialize_meta_shard(&self) -> ClaimResponse {
+        let (Some(claim), Some(shard)) = (self.ctx.directory.current_claim(), self.replicas.get(ShardId::META)) else {
+            return ClaimResponse::Refused("this node belongs to no cluster".into());
         };
-        match shard.found(&Assignment::in_meta(&claim).replicas).await {
-            Ok(()) => Verdict::Done,
-            Err(error) => Verdict::Refused(error.to_string()),
+        match shard.initialize_group(&ReplicaAssignment::for_meta_shard(&claim).replicas).await {
+            Ok(()) => ClaimResponse::Done,
+            Err(error) => ClaimResponse::Refused(error.to_string()),
         }
     }
 
-    /// Takes this node's claim back, if no Raft state was made under it.
-    pub(super) async fn release(&self, cluster: ClusterId, turn: Turn) -> Result<(), ReleaseError> {
+    /// Releases this node's claim, if no Raft state was created under it.
+    pub(super) async fn release_own_claim(
+        &self,
+        cluster: ClusterId,
+        turn: BootstrapLockGuard,
+    ) -> Result<(), ReleaseClaimError> {
         let membership = Arc::clone(&self.membership);
         let released = self.ctx.run_to_completion(async move {
             let _turn = turn;
             membership.release_claim(cluster).await
         });
-        released.await.unwrap_or_else(|| Err(ReleaseError::Unknown("this node is stopping".into())))
+        released.await.unwrap_or_else(|| Err(ReleaseClaimError::Unknown("this node is stopping".into())))
     }
 
     /// Refuses after a fatal error: the disk may not hold what the node believes.
-    pub(super) fn check_not_failed(&self) -> Result<(), Refused> {
-        match &*self.ctx.tasks.failure().borrow() {
+    pub(super) fn check_not_failed(&self) -> Result<(), PeerRequestRefusal> {
+        match &*self.ctx.tasks.watch_failure().borrow() {
             None => Ok(()),
-            Some(why) => Err(not_now(format!("this node must stop: {why}"))),
+            Some(why) => Err(retry_later_refusal(format!("this node must stop: {why}"))),
         }
     }
 }
 
-fn held(node: NodeId, cluster: ClusterId) -> String {
+fn already_member_message(node: NodeId, cluster: ClusterId) -> String {
     format!("it is already {node} of cluster {cluster}")
 }
 
-fn not_now(why: String) -> Refused {
-    Refused::new(Reason::NotNow, why)
+fn retry_later_refusal(why: String) -> PeerRequestRefusal {
+    PeerRequestRefusal::new(PeerRefusalReason::NotNow, why)
 }

@@ -1,5 +1,5 @@
-//! Bootstrap (D8): creates a cluster, and can resume wherever it was interrupted. It owns the lock
-//! that lets one call at a time do so. [`Node::init`] coordinates; [`claims`] answers a
+//! Bootstrap (decision 17): creates a cluster, and can resume wherever it was interrupted. It owns the lock
+//! that lets one call at a time do so. [`Node::init_cluster`] coordinates; [`claims`] answers a
 //! coordinator.
 //!
 //! ```text
@@ -19,78 +19,77 @@ use std::sync::Arc;
 
 use rand::RngExt;
 use steadfast_codec::limits;
-use steadfast_codec::types::{ClusterId, Epoch, NodeId};
-use steadfast_state::entry::membership::Addresses;
-use steadfast_state::entry::meta::{self, MetaCommand, Phase};
+use steadfast_codec::types::{ClusterId, MapEpoch, NodeId};
+use steadfast_state::entry::membership::NodeAddresses;
+use steadfast_state::entry::meta::{self, GroupPhase, MetaCommand};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
-use super::membership::Membership;
+use super::membership::MembershipManager;
 use super::placement;
-use crate::node::api::{InitAnswer, InitError, InitRequest};
-use crate::node::context::{Context, RoutingTable};
-use crate::node::directory::identity::ClaimError;
-use crate::node::replicas::Replicas;
-use crate::routing::Router;
-use crate::sys::net::Address;
+use crate::node::api::{BootstrapError, BootstrapRequest, BootstrapResponse};
+use crate::node::context::{NodeContext, RoutingTable};
+use crate::node::directory::identity::DirectoryClaimError;
+use crate::node::replicas::LocalReplicas;
+use crate::routing::RequestRouter;
+use crate::sys::net::PeerAddress;
 use crate::sys::runtime;
-use crate::transport::bootstrap::{Claim, Release, Verdict};
-use crate::transport::frame::Kind;
+use crate::transport::bootstrap::{BootstrapClaim, ClaimResponse, ReleaseClaimRequest};
+use crate::transport::frame::PeerRequestKind;
 
 mod claims;
 
-/// Creates a cluster, and answers other nodes that do.
-pub(crate) struct Bootstrap {
-    ctx: Arc<Context>,
-    replicas: Arc<Replicas>,
-    router: Arc<Router>,
-    membership: Arc<Membership>,
-    turn: Arc<tokio::sync::Mutex<()>>,
+/// Bootstraps a cluster, and serves other nodes' bootstrap requests.
+pub(crate) struct ClusterBootstrapper {
+    ctx: Arc<NodeContext>,
+    replicas: Arc<LocalReplicas>,
+    router: Arc<RequestRouter>,
+    membership: Arc<MembershipManager>,
+    lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Held while bootstrapping through this node or releasing it.
-type Turn = OwnedMutexGuard<()>;
+type BootstrapLockGuard = OwnedMutexGuard<()>;
 
-impl Bootstrap {
+impl ClusterBootstrapper {
     pub(crate) fn new(
-        ctx: Arc<Context>,
-        replicas: Arc<Replicas>,
-        router: Arc<Router>,
-        membership: Arc<Membership>,
+        ctx: Arc<NodeContext>,
+        replicas: Arc<LocalReplicas>,
+        router: Arc<RequestRouter>,
+        membership: Arc<MembershipManager>,
     ) -> Self {
-        Self { ctx, replicas, router, membership, turn: Arc::default() }
+        Self { ctx, replicas, router, membership, lock: Arc::default() }
     }
 
-    pub(crate) async fn init(
+    pub(crate) async fn init_cluster(
         &self,
-        request: InitRequest,
+        request: BootstrapRequest,
         deadline: Instant,
-    ) -> Result<InitAnswer, InitError> {
-        let nodes = listed(&request.nodes)?;
-        let replicas = replicas(&request)?;
-        let node = self.own_id(&nodes)?;
-        let turn = self.wait_for_turn(deadline).await?;
-        self.check_not_failed().map_err(|refused| InitError::Unavailable(refused.text))?;
+    ) -> Result<BootstrapResponse, BootstrapError> {
+        let nodes = assign_node_ids(&request.nodes)?;
+        let replicas = initial_replica_count(&request)?;
+        let node = self.own_id_in_list(&nodes)?;
+        let turn = self.lock_with_deadline(deadline).await?;
+        self.check_not_failed().map_err(|refused| BootstrapError::Unavailable(refused.text))?;
         let shards = request.shards;
-        let cluster = ClusterId(runtime::random().random());
-        let asked = Claim { cluster, node, nodes, shards, replicas };
-        let claim = match self.ctx.directory.claimed() {
-            Some(held) => same_claim(held, asked)?,
-            None => self.first_claim(asked, deadline).await?,
+        let cluster = ClusterId(runtime::task_rng().random());
+        let asked = BootstrapClaim { cluster, node, nodes, shards, replicas };
+        let claim = match self.ctx.directory.current_claim() {
+            Some(held) => check_same_claim(held, asked)?,
+            None => self.take_initial_claim(asked, deadline).await?,
         };
         // Once there is a map all nodes are claimed, so one that is down or replaced is no
         // obstacle.
-        let founded =
-            !self.ctx.table().is_known() && self.create_cluster(&claim, turn, deadline).await?;
-        self.wait_until_active(deadline).await.map_err(|why| unfinished(&claim, &why))?;
-        Ok(InitAnswer { cluster: claim.cluster, founded })
+        let created = !self.ctx.routing_table().is_known() && self.create_cluster(&claim, turn, deadline).await?;
+        self.wait_until_active(deadline).await.map_err(|why| incomplete_bootstrap_error(&claim, &why))?;
+        Ok(BootstrapResponse { cluster: claim.cluster, created })
     }
 
     /// Takes the bootstrap lock: concurrent calls would claim and release the same nodes by turns.
-    async fn wait_for_turn(&self, deadline: Instant) -> Result<Turn, InitError> {
-        let turn = Arc::clone(&self.turn).lock_owned();
+    async fn lock_with_deadline(&self, deadline: Instant) -> Result<BootstrapLockGuard, BootstrapError> {
+        let turn = Arc::clone(&self.lock).lock_owned();
         tokio::time::timeout_at(deadline, turn).await.map_err(|_elapsed| {
-            InitError::NotBegun(
+            BootstrapError::NotBegun(
                 "another bootstrap is still running on this node; this request changed nothing; \
                  retry to wait for it"
                     .into(),
@@ -99,17 +98,21 @@ impl Bootstrap {
     }
 
     /// Claims this node for a new cluster, once all others are known to be there and free.
-    async fn first_claim(&self, claim: Claim, deadline: Instant) -> Result<Claim, InitError> {
+    async fn take_initial_claim(
+        &self,
+        claim: BootstrapClaim,
+        deadline: Instant,
+    ) -> Result<BootstrapClaim, BootstrapError> {
         let free = tokio::time::timeout_at(deadline, async {
             if let Some(why) = self.membership.check_advertised_address().await {
-                return Err(InitError::BadRequest(format!("{why}; nothing was changed")));
+                return Err(BootstrapError::BadRequest(format!("{why}; nothing was changed")));
             }
-            self.check_free(&claim).await
+            self.check_nodes_unclaimed(&claim).await
         });
         free.await.unwrap_or_else(|_elapsed| {
             let why = "not every listed node responded in time; nothing was changed: check that \
                        all are running and can reach each other, or correct the list";
-            Err(InitError::NotBegun(why.to_owned()))
+            Err(BootstrapError::NotBegun(why.to_owned()))
         })?;
         self.claim_self(claim).await
     }
@@ -117,38 +120,36 @@ impl Bootstrap {
     /// Goes from a claim to the first map. Returns whether this call wrote it.
     async fn create_cluster(
         &self,
-        claim: &Claim,
-        turn: Turn,
+        claim: &BootstrapClaim,
+        turn: BootstrapLockGuard,
         deadline: Instant,
-    ) -> Result<bool, InitError> {
-        match self.claim_others(claim).await {
+    ) -> Result<bool, BootstrapError> {
+        match self.claim_other_nodes(claim).await {
             Ok(()) => {}
-            Err(ClaimFailure::Refused(why)) => return Err(self.roll_back(claim, turn, &why).await),
-            Err(ClaimFailure::Unknown(why)) => {
-                return Err(InitError::Unavailable(format!(
+            Err(RemoteClaimFailure::Refused(why)) => return Err(self.roll_back_claims(claim, turn, &why).await),
+            Err(RemoteClaimFailure::Unknown(why)) => {
+                return Err(BootstrapError::Unavailable(format!(
                     "{why}; the nodes claimed so far stay claimed; repeat the request to resume"
                 )));
             }
         }
-        self.membership.join().await.map_err(InitError::Unavailable)?;
+        self.membership.join_cluster().await.map_err(BootstrapError::Unavailable)?;
         self.request_initialize(claim).await?;
-        self.write_first_map(claim, deadline).await.map_err(|why| unfinished(claim, &why))
+        self.write_first_map(claim, deadline).await.map_err(|why| incomplete_bootstrap_error(claim, &why))
     }
 
     /// Checks that all other nodes are up and free, so that a wrong address leaves none claimed.
     /// The probe releases a random cluster id: a free node accepts that, a claimed one refuses.
-    async fn check_free(&self, claim: &Claim) -> Result<(), InitError> {
-        let nobody = Release { cluster: ClusterId(runtime::random().random()) };
-        for (_, address) in others(claim) {
-            match self.ctx.ask(address, Kind::Release, nobody.encode()).await {
-                Ok(Verdict::Done) => {}
-                Ok(Verdict::Taken(why) | Verdict::Refused(why)) => {
-                    return Err(InitError::Conflict(format!(
-                        "{address} is not free: {why}; nothing was changed"
-                    )));
+    async fn check_nodes_unclaimed(&self, claim: &BootstrapClaim) -> Result<(), BootstrapError> {
+        let nobody = ReleaseClaimRequest { cluster: ClusterId(runtime::task_rng().random()) };
+        for (_, address) in other_claimed_nodes(claim) {
+            match self.ctx.send_bootstrap_request(address, PeerRequestKind::Release, nobody.encode()).await {
+                Ok(ClaimResponse::Done) => {}
+                Ok(ClaimResponse::InOtherCluster(why) | ClaimResponse::Refused(why)) => {
+                    return Err(BootstrapError::Conflict(format!("{address} is not free: {why}; nothing was changed")));
                 }
                 Err(why) => {
-                    return Err(InitError::NotBegun(format!(
+                    return Err(BootstrapError::NotBegun(format!(
                         "{why}; nothing was changed: start that node, or correct the list"
                     )));
                 }
@@ -157,12 +158,11 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Returns the id that the list gives this node.
-    fn own_id(&self, nodes: &[(NodeId, Address)]) -> Result<NodeId, InitError> {
+    fn own_id_in_list(&self, nodes: &[(NodeId, PeerAddress)]) -> Result<NodeId, BootstrapError> {
         let me = &self.ctx.config.peer_advertise;
         let own = nodes.iter().find(|(_, address)| address == me);
         own.map(|(node, _)| *node).ok_or_else(|| {
-            InitError::BadRequest(format!(
+            BootstrapError::BadRequest(format!(
                 "this node is not on the list: its peers reach it at {me}; nothing was changed; \
                  list that address, or send the request to a listed node"
             ))
@@ -170,34 +170,32 @@ impl Bootstrap {
     }
 
     /// Claims this node, durably, before any other is claimed. Returns the claim that it holds.
-    async fn claim_self(&self, claim: Claim) -> Result<Claim, InitError> {
-        if let Some(held) = self.ctx.directory.claimed() {
-            return same_claim(held, claim);
+    async fn claim_self(&self, claim: BootstrapClaim) -> Result<BootstrapClaim, BootstrapError> {
+        if let Some(held) = self.ctx.directory.current_claim() {
+            return check_same_claim(held, claim);
         }
-        match self.ctx.directory.claim(claim.clone()).await {
+        match self.ctx.directory.accept_claim(claim.clone()).await {
             Ok(_) => Ok(claim),
-            Err(error @ ClaimError::Taken { .. }) => {
-                Err(InitError::Conflict(format!("{error}; nothing was changed")))
+            Err(error @ DirectoryClaimError::AlreadyClaimed { .. }) => {
+                Err(BootstrapError::Conflict(format!("{error}; nothing was changed")))
             }
-            Err(error @ ClaimError::NoRoom(_)) => Err(InitError::NotBegun(error.to_string())),
-            Err(error @ ClaimError::Io(_)) => {
+            Err(error @ DirectoryClaimError::DiskFull(_)) => Err(BootstrapError::NotBegun(error.to_string())),
+            Err(error @ DirectoryClaimError::Io(_)) => {
                 self.ctx.tasks.fail(error.to_string());
-                Err(InitError::Unavailable(error.to_string()))
+                Err(BootstrapError::Unavailable(error.to_string()))
             }
         }
     }
 
-    async fn claim_others(&self, claim: &Claim) -> Result<(), ClaimFailure> {
-        for (node, address) in others(claim) {
-            let body = Claim { node: *node, ..claim.clone() }.encode();
-            match self.ctx.ask(address, Kind::Claim, body).await {
-                Ok(Verdict::Done) => {}
-                Ok(Verdict::Taken(why) | Verdict::Refused(why)) => {
-                    return Err(ClaimFailure::Refused(format!(
-                        "{address} cannot be {node}: {why}"
-                    )));
+    async fn claim_other_nodes(&self, claim: &BootstrapClaim) -> Result<(), RemoteClaimFailure> {
+        for (node, address) in other_claimed_nodes(claim) {
+            let body = BootstrapClaim { node: *node, ..claim.clone() }.encode();
+            match self.ctx.send_bootstrap_request(address, PeerRequestKind::Claim, body).await {
+                Ok(ClaimResponse::Done) => {}
+                Ok(ClaimResponse::InOtherCluster(why) | ClaimResponse::Refused(why)) => {
+                    return Err(RemoteClaimFailure::Refused(format!("{address} cannot be {node}: {why}")));
                 }
-                Err(why) => return Err(ClaimFailure::Unknown(why)),
+                Err(why) => return Err(RemoteClaimFailure::Unknown(why)),
             }
         }
         Ok(())
@@ -207,66 +205,73 @@ impl Bootstrap {
     ///
     /// This node's claim goes last, and only if no other can be left. Without it a retry would use
     /// a new cluster id, which a node that still holds the old claim would refuse for ever.
-    async fn roll_back(&self, claim: &Claim, turn: Turn, refused: &str) -> InitError {
-        let release = Release { cluster: claim.cluster };
+    async fn roll_back_claims(
+        &self,
+        claim: &BootstrapClaim,
+        turn: BootstrapLockGuard,
+        refused: &str,
+    ) -> BootstrapError {
+        let release = ReleaseClaimRequest { cluster: claim.cluster };
         let mut held = Vec::new();
-        for (_, address) in others(claim) {
-            match self.ctx.ask(address, Kind::Release, release.encode()).await {
-                Ok(Verdict::Done | Verdict::Taken(_)) => {}
-                Ok(Verdict::Refused(why)) => held.push(format!("{address}: {why}")),
+        for (_, address) in other_claimed_nodes(claim) {
+            match self.ctx.send_bootstrap_request(address, PeerRequestKind::Release, release.encode()).await {
+                Ok(ClaimResponse::Done | ClaimResponse::InOtherCluster(_)) => {}
+                Ok(ClaimResponse::Refused(why)) => held.push(format!("{address}: {why}")),
                 Err(why) => held.push(why),
             }
         }
         if held.is_empty()
-            && let Err(why) = self.release(claim.cluster, turn).await
+            && let Err(why) = self.release_own_claim(claim.cluster, turn).await
         {
             held.push(why.to_string());
         }
         if held.is_empty() {
-            return InitError::Conflict(format!(
-                "{refused}; the nodes claimed for this cluster were released"
-            ));
+            return BootstrapError::Conflict(format!("{refused}; the nodes claimed for this cluster were released"));
         }
-        InitError::Unavailable(format!(
+        BootstrapError::Unavailable(format!(
             "{refused}; and not every claim could be released: {}; retry to release them once all \
              listed nodes are reachable",
             held.join("; ")
         ))
     }
 
-    /// Asks node 1 to initialize the meta shard.
-    async fn request_initialize(&self, claim: &Claim) -> Result<(), InitError> {
+    async fn request_initialize(&self, claim: &BootstrapClaim) -> Result<(), BootstrapError> {
         let (first, address) = &claim.nodes[0];
         let verdict = if *first == claim.node {
-            self.initialize_meta().await
+            self.initialize_meta_shard().await
         } else {
-            let body = Release { cluster: claim.cluster }.encode();
-            self.ctx.ask(address, Kind::Found, body).await.unwrap_or_else(Verdict::Refused)
+            let body = ReleaseClaimRequest { cluster: claim.cluster }.encode();
+            self.ctx
+                .send_bootstrap_request(address, PeerRequestKind::InitializeGroup, body)
+                .await
+                .unwrap_or_else(ClaimResponse::Refused)
         };
         match verdict {
-            Verdict::Done => Ok(()),
-            Verdict::Taken(why) | Verdict::Refused(why) => Err(InitError::Unavailable(format!(
-                "{first} at {address} did not bootstrap the cluster: {why}; repeat the request to \
+            ClaimResponse::Done => Ok(()),
+            ClaimResponse::InOtherCluster(why) | ClaimResponse::Refused(why) => {
+                Err(BootstrapError::Unavailable(format!(
+                    "{first} at {address} did not bootstrap the cluster: {why}; repeat the request to \
                  resume"
-            ))),
+                )))
+            }
         }
     }
 
     /// Writes the first map, unless there is one. Returns whether this call did.
-    async fn write_first_map(&self, claim: &Claim, deadline: Instant) -> Result<bool, String> {
+    async fn write_first_map(&self, claim: &BootstrapClaim, deadline: Instant) -> Result<bool, String> {
         let nodes: Vec<NodeId> = claim.nodes.iter().map(|(node, _)| *node).collect();
-        let addresses = |(node, listed): &(NodeId, Address)| {
+        let addresses = |(node, listed): &(NodeId, PeerAddress)| {
             if *node == claim.node {
                 return (*node, self.ctx.own_addresses());
             }
-            let announced = self.ctx.transport().peer(*node).and_then(|peer| peer.announced());
+            let announced = self.ctx.transport().peer(*node).and_then(|peer| peer.announcement());
             let http = announced.map(|announced| announced.http).unwrap_or_default();
-            (*node, Addresses { peer: listed.0.clone(), http })
+            (*node, NodeAddresses { peer: listed.0.clone(), http })
         };
-        let first = meta::Bootstrap {
+        let first = meta::InitialClusterMap {
             cluster: claim.cluster,
             nodes: claim.nodes.iter().map(addresses).collect(),
-            shards: placement::place(&nodes, claim.shards, claim.replicas as usize),
+            shards: placement::initial_placement(&nodes, claim.shards, claim.replicas as usize),
         };
         let written = self.router.change_map(MetaCommand::Bootstrap(first), deadline).await;
         written.map(|(_, changed)| changed).map_err(|error| error.to_string())
@@ -274,57 +279,56 @@ impl Bootstrap {
 
     /// Waits until every shard is active. The error names those that are not.
     async fn wait_until_active(&self, deadline: Instant) -> Result<(), String> {
-        let mut tables = self.ctx.watch_table();
-        let active = tables.wait_for(|table| table.is_known() && creating_shards(table).is_empty());
+        let mut tables = self.ctx.watch_routing_table();
+        let active = tables.wait_for(|table| table.is_known() && shards_being_created(table).is_empty());
         if tokio::time::timeout_at(deadline, active).await.is_ok() {
             return Ok(());
         }
-        let table = self.ctx.table();
-        if table.version() == Epoch(0) {
+        let table = self.ctx.routing_table();
+        if table.version() == MapEpoch(0) {
             return Err("this node has not seen the map yet".into());
         }
-        Err(format!("{} was not ready in time", creating_shards(&table).join(" ")))
+        Err(format!("{} was not ready in time", shards_being_created(&table).join(" ")))
     }
 
     #[cfg(test)]
-    pub(crate) async fn lock(&self) -> Turn {
-        Arc::clone(&self.turn).lock_owned().await
+    pub(crate) async fn acquire_lock(&self) -> BootstrapLockGuard {
+        Arc::clone(&self.lock).lock_owned().await
     }
 }
 
-enum ClaimFailure {
+enum RemoteClaimFailure {
     Refused(String),
-    /// It did not answer, or could not tell: it may be claimed.
+    /// It did not respond, or does not know: it may be claimed.
     Unknown(String),
 }
 
-fn creating_shards(table: &RoutingTable) -> Vec<String> {
-    let records = table.meta().shards().values();
-    let creating = records.filter(|record| record.phase == Phase::Creating);
+fn shards_being_created(table: &RoutingTable) -> Vec<String> {
+    let records = table.cluster_map().shards().values();
+    let creating = records.filter(|record| record.phase == GroupPhase::Creating);
     creating.map(|record| record.group.to_string()).collect()
 }
 
-fn unfinished(claim: &Claim, why: &str) -> InitError {
+fn incomplete_bootstrap_error(claim: &BootstrapClaim, why: &str) -> BootstrapError {
     let cluster = claim.cluster;
-    InitError::Unavailable(format!(
+    BootstrapError::Unavailable(format!(
         "all nodes are claimed for cluster {cluster}, but not all shards are ready yet: {why}; \
          repeat the request to resume"
     ))
 }
 
-/// Returns the claim's other nodes.
-fn others(claim: &Claim) -> impl Iterator<Item = &(NodeId, Address)> {
+fn other_claimed_nodes(claim: &BootstrapClaim) -> impl Iterator<Item = &(NodeId, PeerAddress)> {
     claim.nodes.iter().filter(|(node, _)| *node != claim.node)
 }
 
 /// Returns the claim held if it is for the same cluster as the one asked for.
-fn same_claim(held: Claim, asked: Claim) -> Result<Claim, InitError> {
-    let asked = Claim { cluster: held.cluster, ..asked };
+fn check_same_claim(held: BootstrapClaim, asked: BootstrapClaim) -> Result<BootstrapClaim, BootstrapError> {
+    let asked = BootstrapClaim { cluster: held.cluster, ..asked };
     if held == asked {
         return Ok(held);
     }
     let listed: Vec<String> = held.nodes.iter().map(|(_, it)| it.to_string()).collect();
-    Err(InitError::Conflict(format!(
+    Err(BootstrapError::Conflict(format!(
         "this node is already {} of cluster {}, with {} shards, {} replicas of each and the nodes \
          {}; nothing was changed; to resume that bootstrap, use the same numbers and exactly these \
          nodes in this order",
@@ -336,9 +340,8 @@ fn same_claim(held: Claim, asked: Claim) -> Result<Claim, InitError> {
     )))
 }
 
-/// Gives the listed nodes their ids, in order.
-fn listed(addresses: &[Address]) -> Result<Vec<(NodeId, Address)>, InitError> {
-    let bad = |why: String| Err(InitError::BadRequest(format!("{why}; nothing was changed")));
+fn assign_node_ids(addresses: &[PeerAddress]) -> Result<Vec<(NodeId, PeerAddress)>, BootstrapError> {
+    let bad = |why: String| Err(BootstrapError::BadRequest(format!("{why}; nothing was changed")));
     let (least, most) = (limits::REPLICAS_MIN as usize, limits::NODES_MAX);
     if addresses.len() != 1 && !(least..=most).contains(&addresses.len()) {
         let count = addresses.len();
@@ -360,9 +363,9 @@ fn listed(addresses: &[Address]) -> Result<Vec<(NodeId, Address)>, InitError> {
 }
 
 /// Validates the counts of shards and replicas. Returns the initial replicas per shard.
-fn replicas(request: &InitRequest) -> Result<u32, InitError> {
-    let InitRequest { nodes, shards, replicas } = request;
-    let bad = |why: String| Err(InitError::BadRequest(format!("{why}; nothing was changed")));
+fn initial_replica_count(request: &BootstrapRequest) -> Result<u32, BootstrapError> {
+    let BootstrapRequest { nodes, shards, replicas } = request;
+    let bad = |why: String| Err(BootstrapError::BadRequest(format!("{why}; nothing was changed")));
     if !(1..=limits::SHARDS_MAX).contains(shards) {
         let most = limits::SHARDS_MAX;
         return bad(format!("a cluster has 1 to {most} shards, but {shards} were requested"));

@@ -10,93 +10,81 @@
 //! finds the operation of the first.
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{Epoch, NodeId, OperationId};
-use steadfast_state::entry::membership::{Addresses, Request};
-use steadfast_state::machine::meta::{Meta, NodePhase, OperationRecord};
+use steadfast_codec::types::{MapEpoch, NodeId, OperationId};
+use steadfast_state::entry::membership::{MembershipRequest, NodeAddresses};
+use steadfast_state::machine::meta::{ClusterMap, NodePhase, OperationRecord};
 use tokio::time::{Instant, timeout_at};
 
-use super::Membership;
-use super::progress::Progress;
+use super::MembershipManager;
+use super::progress::MembershipOperationProgress;
 use super::upgrade::check_release;
-use crate::cluster::placement::plan::{self, Plan};
+use crate::cluster::placement::plan::{self, PlacementPlan};
 use crate::node::api::RequestError;
 use crate::node::context::RoutingTable;
-use crate::node::join_ids;
-use crate::sys::net::Address;
-use crate::transport::hello::PeerInfo;
-use crate::transport::{AskError, CLIENT_PORT};
+use crate::node::format_node_ids;
+use crate::sys::net::PeerAddress;
+use crate::transport::hello::HandshakeInfo;
+use crate::transport::{CLIENT_PORT_MESSAGE, NonMemberRequestError};
 
-/// What an operator asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ChangeRequest {
-    /// Add the node at this address.
+pub enum MembershipChangeRequest {
     Add {
-        /// By its peers.
-        peer: Address,
+        peer: PeerAddress,
     },
     /// Replace a node by the one at this address.
     Replace {
-        /// Who goes.
         node: NodeId,
-        /// Where the new one is.
-        peer: Address,
+        peer: PeerAddress,
     },
     /// Take a node out, once its replicas are elsewhere.
     Remove {
-        /// Which one.
         node: NodeId,
     },
     /// Move leadership off a node, and give it no new replicas.
     Drain {
-        /// Which one.
         node: NodeId,
     },
     /// Undo a drain.
     Undrain {
-        /// Which node.
         node: NodeId,
     },
     /// Begin no more changes of shards' members.
     Pause,
-    /// Go on with them.
+    /// Resume those changes.
     Resume,
 }
 
-/// Why a request was not begun. Nothing was changed, but for [`ChangeError::Unknown`].
+/// Why a request was not begun. Nothing was changed, but for [`MembershipChangeError::Unknown`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ChangeError {
-    /// This node belongs to no cluster.
+pub enum MembershipChangeError {
     #[error("this node belongs to no cluster yet")]
     NoCluster,
-    /// There is no such node.
-    #[error("there is no node {node}; the cluster has {}", join_ids(.nodes))]
+    #[error("there is no node {node}; the cluster has {}", format_node_ids(.nodes))]
     NoNode {
-        /// The number that was given.
         node: NodeId,
-        /// Those that there are.
+        /// The existing nodes.
         nodes: Vec<NodeId>,
     },
-    /// It conflicts with the cluster's state.
     #[error("{0}")]
     Conflict(String),
-    /// It was asked for before, so there is nothing to begin.
+    /// A duplicate request: there is nothing to start.
     #[error("{}", .0.why)]
-    Already(Box<Already>),
-    /// The address of the new node is one where clients are served.
-    #[error("{0} {CLIENT_PORT}")]
-    ClientPort(Address),
+    AlreadyDone(Box<RedundantChange>),
+    /// The new node's address is a client port.
+    #[error("{0} {CLIENT_PORT_MESSAGE}")]
+    ClientPort(PeerAddress),
     /// A shard could lose its majority, or a replica would have no place.
-    #[error("{}", unsafe_because(.0))]
-    Unsafe(Plan),
+    #[error("{}", describe_blocked_plan(.0))]
+    Unsafe(PlacementPlan),
     /// The map has changed since the plan was made.
     #[error("the plan was made on version {planned} of the cluster map, which is now at {now}")]
     Outdated {
         /// The version of the plan.
-        planned: Epoch,
+        planned: MapEpoch,
         /// The version now.
-        now: Epoch,
+        now: MapEpoch,
     },
-    /// The new node, or the meta shard, did not answer.
+    /// The new node or the meta shard did not respond.
     #[error("{0}")]
     Unavailable(String),
     /// It may have begun.
@@ -104,7 +92,7 @@ pub enum ChangeError {
     Unknown(String),
 }
 
-fn unsafe_because(plan: &Plan) -> String {
+fn describe_blocked_plan(plan: &PlacementPlan) -> String {
     let Some(first) = plan.blocked.first() else { return "the plan is refused".into() };
     let more = match plan.blocked.len() - 1 {
         0 => String::new(),
@@ -116,152 +104,150 @@ fn unsafe_because(plan: &Plan) -> String {
 
 /// A request that is already done or under way.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Already {
-    /// The version of the map by which it is so.
-    pub at: Epoch,
-    /// What is so.
+pub struct RedundantChange {
+    /// The map version that shows it.
+    pub at: MapEpoch,
+    /// Why it is redundant.
     pub why: String,
-    /// What has brought it about, or is about to, if that is remembered.
-    pub operation: Option<Progress>,
+    /// The operation responsible, if still recorded.
+    pub operation: Option<MembershipOperationProgress>,
 }
 
-impl Membership {
-    fn already(&self, table: &RoutingTable, found: RepeatedRequest) -> ChangeError {
-        let operation = found.operation.and_then(|it| self.progress_of(table.meta(), it));
+impl MembershipManager {
+    fn already_done_error(&self, table: &RoutingTable, found: DuplicateChangeMatch) -> MembershipChangeError {
+        let operation = found.operation.and_then(|it| self.operation_progress(table.cluster_map(), it));
         let (at, why) = (table.version(), found.why);
-        ChangeError::Already(Box::new(Already { at, why, operation }))
+        MembershipChangeError::AlreadyDone(Box::new(RedundantChange { at, why, operation }))
     }
 
-    pub(crate) async fn plan(
+    pub(crate) async fn plan_change(
         &self,
-        asked: &ChangeRequest,
-        planned: Option<Epoch>,
+        asked: &MembershipChangeRequest,
+        planned: Option<MapEpoch>,
         deadline: Instant,
-    ) -> Result<(Request, Plan), ChangeError> {
+    ) -> Result<(MembershipRequest, PlacementPlan), MembershipChangeError> {
         if self.ctx.directory.member().is_none() {
-            return Err(ChangeError::NoCluster);
+            return Err(MembershipChangeError::NoCluster);
         }
-        self.router.wait_for_newest_map(deadline).await.map_err(|why| {
-            ChangeError::Unavailable(format!("the cluster map cannot be read: {why}"))
-        })?;
-        let table = self.ctx.table();
+        self.router
+            .wait_for_newest_map(deadline)
+            .await
+            .map_err(|why| MembershipChangeError::Unavailable(format!("the cluster map cannot be read: {why}")))?;
+        let table = self.ctx.routing_table();
         let now = table.version();
         // Checked first: a repeated request with an old plan is outdated, not a conflict.
         if let Some(planned) = planned.filter(|planned| *planned != now) {
-            return Err(ChangeError::Outdated { planned, now });
+            return Err(MembershipChangeError::Outdated { planned, now });
         }
-        if let Some(found) = find(table.meta(), asked) {
-            return Err(self.already(&table, found));
+        if let Some(found) = find_duplicate_request(table.cluster_map(), asked) {
+            return Err(self.already_done_error(&table, found));
         }
-        let request = self.request(&table, asked, deadline).await?;
-        let plan = plan::plan(table.meta(), &request, &self.monitor.cluster_state());
+        let request = self.to_map_request(&table, asked, deadline).await?;
+        let plan = plan::plan_request(table.cluster_map(), &request, &self.monitor.placement_observations());
         let plan =
-            plan.ok_or_else(|| ChangeError::Conflict(why_not_allowed(table.meta(), &request)))?;
+            plan.ok_or_else(|| MembershipChangeError::Conflict(why_not_allowed(table.cluster_map(), &request)))?;
         Ok((request, plan))
     }
 
     /// Validates an operator's request and translates it for the map.
-    async fn request(
+    async fn to_map_request(
         &self,
         table: &RoutingTable,
-        asked: &ChangeRequest,
+        asked: &MembershipChangeRequest,
         deadline: Instant,
-    ) -> Result<Request, ChangeError> {
+    ) -> Result<MembershipRequest, MembershipChangeError> {
         let known = |node: &NodeId| {
-            let nodes = table.meta().nodes();
-            let missing =
-                || ChangeError::NoNode { node: *node, nodes: nodes.keys().copied().collect() };
+            let nodes = table.cluster_map().nodes();
+            let missing = || MembershipChangeError::NoNode { node: *node, nodes: nodes.keys().copied().collect() };
             if nodes.contains_key(node) { Ok(*node) } else { Err(missing()) }
         };
         Ok(match asked {
-            ChangeRequest::Add { peer } => {
+            MembershipChangeRequest::Add { peer } => {
                 let (addresses, zone) = self.check_new_node(table, asked, peer, deadline).await?;
-                Request::Add { addresses, zone }
+                MembershipRequest::Add { addresses, zone }
             }
-            ChangeRequest::Replace { node, peer } => {
+            MembershipChangeRequest::Replace { node, peer } => {
                 let node = known(node)?;
                 let (addresses, zone) = self.check_new_node(table, asked, peer, deadline).await?;
-                Request::Replace { node, addresses, zone }
+                MembershipRequest::Replace { node, addresses, zone }
             }
-            ChangeRequest::Remove { node } => Request::Remove { node: known(node)? },
-            ChangeRequest::Drain { node } => Request::Drain { node: known(node)? },
-            ChangeRequest::Undrain { node } => Request::Undrain { node: known(node)? },
-            ChangeRequest::Pause => Request::Pause,
-            ChangeRequest::Resume => Request::Resume,
+            MembershipChangeRequest::Remove { node } => MembershipRequest::Remove { node: known(node)? },
+            MembershipChangeRequest::Drain { node } => MembershipRequest::Drain { node: known(node)? },
+            MembershipChangeRequest::Undrain { node } => MembershipRequest::Undrain { node: known(node)? },
+            MembershipChangeRequest::Pause => MembershipRequest::Pause,
+            MembershipChangeRequest::Resume => MembershipRequest::Resume,
         })
     }
 
-    /// Asks the node at `peer` who it is. It must be free, and answer by that address.
+    /// Identifies the node at `peer`. It must be unclaimed and advertise that address.
     async fn check_new_node(
         &self,
         table: &RoutingTable,
-        asked: &ChangeRequest,
-        peer: &Address,
+        asked: &MembershipChangeRequest,
+        peer: &PeerAddress,
         deadline: Instant,
-    ) -> Result<(Addresses, String), ChangeError> {
-        let map = table.meta();
-        let patience = deadline.min(Instant::now() + limits::BOOTSTRAP_TIMEOUT);
-        let met = match timeout_at(patience, self.ctx.transport().meet(peer)).await {
+    ) -> Result<(NodeAddresses, String), MembershipChangeError> {
+        let map = table.cluster_map();
+        let timeout = deadline.min(Instant::now() + limits::BOOTSTRAP_TIMEOUT);
+        let met = match timeout_at(timeout, self.ctx.transport().fetch_node_info(peer)).await {
             Ok(Ok(met)) => met,
-            Ok(Err(AskError::ClientPort { address })) => {
-                return Err(ChangeError::ClientPort(address));
+            Ok(Err(NonMemberRequestError::ClientPort { address })) => {
+                return Err(MembershipChangeError::ClientPort(address));
             }
-            Ok(Err(error @ AskError::TurnedAway { .. })) => {
-                return Err(ChangeError::Conflict(error.to_string()));
+            Ok(Err(error @ NonMemberRequestError::HandshakeRejected { .. })) => {
+                return Err(MembershipChangeError::Conflict(error.to_string()));
             }
             Ok(Err(error)) => {
-                return Err(ChangeError::Unavailable(start_first(&error.to_string())));
+                return Err(MembershipChangeError::Unavailable(start_node_first_hint(&error.to_string())));
             }
             Err(_elapsed) => {
-                return Err(ChangeError::Unavailable(start_first(&format!(
+                return Err(MembershipChangeError::Unavailable(start_node_first_hint(&format!(
                     "{peer} does not respond"
                 ))));
             }
         };
         let member = met.member.filter(|member| member.cluster == map.cluster());
-        if let Some(found) = member.and_then(|it| joined(map, asked, it.node)) {
-            return Err(self.already(table, found));
+        if let Some(found) = member.and_then(|it| find_existing_member(map, asked, it.node)) {
+            return Err(self.already_done_error(table, found));
         }
         if limits::NODES_MAX <= map.nodes().len() {
             let why = format!("the cluster already has the maximum of {} nodes", limits::NODES_MAX);
-            return Err(ChangeError::Conflict(why));
+            return Err(MembershipChangeError::Conflict(why));
         }
-        let replaced =
-            if let ChangeRequest::Replace { node, .. } = asked { Some(*node) } else { None };
+        let replaced = if let MembershipChangeRequest::Replace { node, .. } = asked { Some(*node) } else { None };
         if let Some(why) = why_cannot_join(map, &met, peer, replaced) {
-            return Err(ChangeError::Conflict(why));
+            return Err(MembershipChangeError::Conflict(why));
         }
-        Ok((Addresses { peer: met.peer.0, http: met.http }, met.zone))
+        Ok((NodeAddresses { peer: met.peer.0, http: met.http }, met.zone))
     }
 }
 
-pub(crate) fn not_begun(error: &RequestError) -> ChangeError {
+pub(crate) fn map_request_error(error: &RequestError) -> MembershipChangeError {
     match error {
         RequestError::NotApplied(_) | RequestError::Redirect(_) => {
-            ChangeError::Unavailable(error.to_string())
+            MembershipChangeError::Unavailable(error.to_string())
         }
-        RequestError::Unknown(_) => ChangeError::Unknown(error.to_string()),
+        RequestError::Unknown(_) => MembershipChangeError::Unknown(error.to_string()),
     }
 }
 
-/// Says why the map does not allow a request.
-fn why_not_allowed(map: &Meta, request: &Request) -> String {
+fn why_not_allowed(map: &ClusterMap, request: &MembershipRequest) -> String {
     let phase = |node: &NodeId| map.nodes().get(node).map(|record| record.phase);
     match request {
-        Request::Pause => "placement is already paused".into(),
-        Request::Resume => "placement is not paused".into(),
-        Request::Add { addresses, .. } => {
+        MembershipRequest::Pause => "placement is already paused".into(),
+        MembershipRequest::Resume => "placement is not paused".into(),
+        MembershipRequest::Add { addresses, .. } => {
             format!("a node at {} is already joining", addresses.peer)
         }
-        Request::Replace { node, .. }
-        | Request::Remove { node }
-        | Request::Drain { node }
-        | Request::Undrain { node } => match phase(node) {
+        MembershipRequest::Replace { node, .. }
+        | MembershipRequest::Remove { node }
+        | MembershipRequest::Drain { node }
+        | MembershipRequest::Undrain { node } => match phase(node) {
             Some(NodePhase::Joining) => format!("{node} has not joined yet"),
             Some(NodePhase::Active) => format!("{node} is not drained"),
             Some(NodePhase::Draining) => format!("{node} is already drained"),
-            Some(NodePhase::Leaving { heir: None }) => format!("{node} is already being removed"),
-            Some(NodePhase::Leaving { heir: Some(heir) }) => {
+            Some(NodePhase::Leaving { replacement: None }) => format!("{node} is already being removed"),
+            Some(NodePhase::Leaving { replacement: Some(heir) }) => {
                 format!("{node} is already being replaced by {heir}")
             }
             None => format!("there is no node {node}"),
@@ -271,126 +257,128 @@ fn why_not_allowed(map: &Meta, request: &Request) -> String {
 
 /// Why a request is redundant, and the operation that made it so, if the map still has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct RepeatedRequest {
+struct DuplicateChangeMatch {
     why: String,
     operation: Option<OperationId>,
 }
 
 /// Detects from the map alone that a request is already done or under way.
-fn find(map: &Meta, asked: &ChangeRequest) -> Option<RepeatedRequest> {
+fn find_duplicate_request(map: &ClusterMap, asked: &MembershipChangeRequest) -> Option<DuplicateChangeMatch> {
     let phase = |node: &NodeId| map.nodes().get(node).map(|record| record.phase);
-    let earlier = earlier(map, asked);
+    let earlier = latest_matching_operation(map, asked);
     let why = match asked {
-        ChangeRequest::Add { peer } => {
+        MembershipChangeRequest::Add { peer } => {
             let joins = |node: &NodeId| phase(node) == Some(NodePhase::Joining);
             let mut nodes = map.nodes().iter();
             let found = nodes.find(|(node, it)| joins(node) && it.addresses.peer == peer.0);
             let node = *found?.0;
-            let why = match replaced_by(map, node) {
+            let why = match node_replaced_by(map, node) {
                 Some(old) => format!("{node} at {peer} is already replacing {old}"),
                 None => format!("{node} at {peer} is already joining"),
             };
-            return Some(RepeatedRequest { why, operation: added_by(map, node) });
+            return Some(DuplicateChangeMatch { why, operation: operation_that_added(map, node) });
         }
-        ChangeRequest::Replace { node, peer } => {
+        MembershipChangeRequest::Replace { node, peer } => {
             let (_, record) = earlier?;
             let heir = record.node?;
             match (phase(node), &record.ended) {
-                (Some(NodePhase::Leaving { heir: Some(it) }), None) if it == heir => {
+                (Some(NodePhase::Leaving { replacement: Some(it) }), None) if it == heir => {
                     format!("{heir} at {peer} is already replacing {node}")
                 }
-                (None, Some((_, None)))
-                    if matches!(phase(&heir), Some(NodePhase::Active | NodePhase::Draining)) =>
-                {
+                (None, Some((_, None))) if matches!(phase(&heir), Some(NodePhase::Active | NodePhase::Draining)) => {
                     format!("{heir} at {peer} has already replaced {node}")
                 }
                 _ => return None,
             }
         }
-        ChangeRequest::Remove { node } => match phase(node) {
-            Some(NodePhase::Leaving { heir: None }) => format!("{node} is already leaving"),
+        MembershipChangeRequest::Remove { node } => match phase(node) {
+            Some(NodePhase::Leaving { replacement: None }) => format!("{node} is already leaving"),
             None if NodeId::default() < *node && map.has_left(*node) => {
                 format!("{node} has already left")
             }
             _ => return None,
         },
-        ChangeRequest::Drain { node } if phase(node) == Some(NodePhase::Draining) => {
+        MembershipChangeRequest::Drain { node } if phase(node) == Some(NodePhase::Draining) => {
             format!("{node} is already drained")
         }
-        ChangeRequest::Undrain { node } if phase(node) == Some(NodePhase::Active) => {
+        MembershipChangeRequest::Undrain { node } if phase(node) == Some(NodePhase::Active) => {
             format!("{node} is not drained")
         }
-        ChangeRequest::Pause if map.is_paused() => "placement is already paused".into(),
-        ChangeRequest::Resume if !map.is_paused() => "placement is not paused".into(),
-        ChangeRequest::Drain { .. }
-        | ChangeRequest::Undrain { .. }
-        | ChangeRequest::Pause
-        | ChangeRequest::Resume => return None,
+        MembershipChangeRequest::Pause if map.is_paused() => "placement is already paused".into(),
+        MembershipChangeRequest::Resume if !map.is_paused() => "placement is not paused".into(),
+        MembershipChangeRequest::Drain { .. }
+        | MembershipChangeRequest::Undrain { .. }
+        | MembershipChangeRequest::Pause
+        | MembershipChangeRequest::Resume => return None,
     };
-    Some(RepeatedRequest { why, operation: earlier.map(|(operation, _)| operation) })
+    Some(DuplicateChangeMatch { why, operation: earlier.map(|(operation, _)| operation) })
 }
 
 /// Detects that the node to be added is already a member.
-fn joined(map: &Meta, asked: &ChangeRequest, member: NodeId) -> Option<RepeatedRequest> {
-    let ChangeRequest::Add { peer } = asked else { return None };
+fn find_existing_member(
+    map: &ClusterMap,
+    asked: &MembershipChangeRequest,
+    member: NodeId,
+) -> Option<DuplicateChangeMatch> {
+    let MembershipChangeRequest::Add { peer } = asked else { return None };
     let phase = map.nodes().get(&member)?.phase;
     let stays = !matches!(phase, NodePhase::Leaving { .. });
-    stays.then(|| RepeatedRequest {
+    stays.then(|| DuplicateChangeMatch {
         why: format!("{peer} is already {member} of this cluster"),
-        operation: added_by(map, member),
+        operation: operation_that_added(map, member),
     })
 }
 
-/// Returns the node that leaves once `heir` has its replicas.
-fn replaced_by(map: &Meta, heir: NodeId) -> Option<NodeId> {
+/// Returns the node that leaves once its replacement has its replicas.
+fn node_replaced_by(map: &ClusterMap, heir: NodeId) -> Option<NodeId> {
     let mut nodes = map.nodes().iter();
-    let found = nodes.find(|(_, it)| it.phase == NodePhase::Leaving { heir: Some(heir) });
+    let found = nodes.find(|(_, it)| it.phase == NodePhase::Leaving { replacement: Some(heir) });
     found.map(|(node, _)| *node)
 }
 
 /// Returns the operation that brought `node` in, by whatever address it was asked for.
-fn added_by(map: &Meta, node: NodeId) -> Option<OperationId> {
+fn operation_that_added(map: &ClusterMap, node: NodeId) -> Option<OperationId> {
     let brings = |record: &OperationRecord| {
         record.node == Some(node)
-            && matches!(record.request, Request::Add { .. } | Request::Replace { .. })
+            && matches!(record.request, MembershipRequest::Add { .. } | MembershipRequest::Replace { .. })
     };
     let found = map.operations().iter().rev().find(|(_, record)| brings(record));
     found.map(|(operation, _)| *operation)
 }
 
-/// Returns the latest operation for the same request.
-fn earlier<'a>(map: &'a Meta, asked: &ChangeRequest) -> Option<(OperationId, &'a OperationRecord)> {
+fn latest_matching_operation<'a>(
+    map: &'a ClusterMap,
+    asked: &MembershipChangeRequest,
+) -> Option<(OperationId, &'a OperationRecord)> {
     let mut operations = map.operations().iter().rev();
-    let found = operations.find(|(_, record)| is_same(asked, &record.request));
+    let found = operations.find(|(_, record)| is_same_request(asked, &record.request));
     found.map(|(operation, record)| (*operation, record))
 }
 
-fn is_same(asked: &ChangeRequest, begun: &Request) -> bool {
+fn is_same_request(asked: &MembershipChangeRequest, begun: &MembershipRequest) -> bool {
     match (asked, begun) {
-        (ChangeRequest::Add { peer }, Request::Add { addresses, .. }) => addresses.peer == peer.0,
+        (MembershipChangeRequest::Add { peer }, MembershipRequest::Add { addresses, .. }) => addresses.peer == peer.0,
         (
-            ChangeRequest::Replace { node, peer },
-            Request::Replace { node: begun, addresses, .. },
+            MembershipChangeRequest::Replace { node, peer },
+            MembershipRequest::Replace { node: begun, addresses, .. },
         ) => node == begun && addresses.peer == peer.0,
-        (ChangeRequest::Remove { node }, Request::Remove { node: begun })
-        | (ChangeRequest::Drain { node }, Request::Drain { node: begun })
-        | (ChangeRequest::Undrain { node }, Request::Undrain { node: begun }) => node == begun,
-        (ChangeRequest::Pause, Request::Pause) | (ChangeRequest::Resume, Request::Resume) => true,
+        (MembershipChangeRequest::Remove { node }, MembershipRequest::Remove { node: begun })
+        | (MembershipChangeRequest::Drain { node }, MembershipRequest::Drain { node: begun })
+        | (MembershipChangeRequest::Undrain { node }, MembershipRequest::Undrain { node: begun }) => node == begun,
+        (MembershipChangeRequest::Pause, MembershipRequest::Pause)
+        | (MembershipChangeRequest::Resume, MembershipRequest::Resume) => true,
         _ => false,
     }
 }
 
-fn start_first(why: &str) -> String {
-    format!(
-        "{why}; start the new node there first, with `steadfast start` and an empty data directory"
-    )
+fn start_node_first_hint(why: &str) -> String {
+    format!("{why}; start the new node there first, with `steadfast start` and an empty data directory")
 }
 
-/// Says why the node that was met cannot join, if it cannot.
 fn why_cannot_join(
-    map: &Meta,
-    met: &PeerInfo,
-    peer: &Address,
+    map: &ClusterMap,
+    met: &HandshakeInfo,
+    peer: &PeerAddress,
     replaced: Option<NodeId>,
 ) -> Option<String> {
     let fresh = "start a new node on an empty data directory";

@@ -10,7 +10,7 @@
 //! # Changing members
 //!
 //! The leader compares the map with Raft's membership and takes the next step
-//! ([`crate::replica::membership`]), so an interrupted change resumes by itself. At the end it
+//! ([`crate::replica::decode_membership`]), so an interrupted change resumes by itself. At the end it
 //! reports `Changed{number, made}`, on which the old or the new replicas erase their data. So a
 //! report must be final:
 //!
@@ -27,59 +27,58 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{GroupId, ReplicaId, Role, ShardId};
-use steadfast_state::entry::Command;
-use steadfast_state::entry::membership::Decision;
-use steadfast_state::entry::meta::{MetaCommand, Phase, ShardRecord};
-use steadfast_state::machine::meta::{Meta, NodePhase};
+use steadfast_codec::types::{GroupId, ReplicaId, ReplicaRole, ShardId};
+use steadfast_state::entry::LogCommand;
+use steadfast_state::entry::membership::MapDecision;
+use steadfast_state::entry::meta::{GroupPhase, MetaCommand, ShardRecord};
+use steadfast_state::machine::meta::{ClusterMap, NodePhase};
 use tokio::time::Instant;
 
-use super::Membership;
-use crate::node::api::Route;
+use super::MembershipManager;
+use crate::node::api::ForwardingMode;
 use crate::node::context::RoutingTable;
 use crate::replica::Shard;
-use crate::replica::membership::{EffectiveMembership, Members, Step};
-use crate::routing::write::ChangeRequest;
+use crate::replica::membership::{EffectiveMembership, MembershipStepResult, TargetMembership};
+use crate::routing::write::ShardChangeRequest;
 
-/// Time until a step that had to wait is tried again.
-const STEP_INTERVAL: Duration = Duration::from_millis(200);
+const STEP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const ACTIVATION_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Takes activation steps until the map says that the group is active.
-pub(super) async fn activate(membership: &Membership, shard: &Shard) {
+pub(super) async fn activate_group(membership: &MembershipManager, shard: &Shard) {
     let group = shard.group();
-    let mut tables = membership.ctx.watch_table();
+    let mut tables = membership.ctx.watch_routing_table();
     loop {
         let table = Arc::clone(&tables.borrow_and_update());
-        let Some(record) = creating(&table, group) else { return };
-        if let Err(why) = membership.activation_step(shard, record).await {
+        let Some(record) = record_if_creating(&table, group) else { return };
+        if let Err(why) = membership.run_activation_step(shard, record).await {
             tracing::info!(%group, why, "not bootstrapped yet");
         }
         tokio::select! {
             biased;
             changed = tables.changed() => if changed.is_err() { return },
-            () = shard.leadership_changed() => {}
+            () = shard.wait_leadership_change() => {}
             () = tokio::time::sleep(ACTIVATION_INTERVAL) => {}
         }
     }
 }
 
-fn creating(table: &RoutingTable, group: GroupId) -> Option<&ShardRecord> {
-    table.record_of(group).filter(|record| record.phase == Phase::Creating)
+fn record_if_creating(table: &RoutingTable, group: GroupId) -> Option<&ShardRecord> {
+    table.group_record(group).filter(|record| record.phase == GroupPhase::Creating)
 }
 
 /// Reconciles a shard's members with the map whenever this replica leads.
-pub(super) async fn reconcile(membership: &Membership, shard: &Shard) {
-    let mut tables = membership.ctx.watch_table();
+pub(super) async fn reconcile_members(membership: &MembershipManager, shard: &Shard) {
+    let mut tables = membership.ctx.watch_routing_table();
     let mut silent_since = None;
     loop {
         drop(tables.borrow_and_update());
         let before = shard.leadership();
-        let knew_members = shard.in_force().is_some();
+        let knew_members = shard.effective_membership().is_some();
         let settled = membership.reconcile_steps(shard).await;
         let is_settled = match &settled {
             // A leader that does not know its membership yet will in a moment.
-            Ok(Step::There) => before.leader != Some(shard.me()) || knew_members,
+            Ok(MembershipStepResult::Complete) => before.leader != Some(shard.replica_id()) || knew_members,
             Ok(waits) => {
                 tracing::debug!(
                     group = %shard.group(),
@@ -94,10 +93,10 @@ pub(super) async fn reconcile(membership: &Membership, shard: &Shard) {
             }
         };
         match settled {
-            Ok(Step::Silent(replica)) => {
+            Ok(MembershipStepResult::Unresponsive(replica)) => {
                 let since: Instant = *silent_since.get_or_insert_with(Instant::now);
-                if limits::NEW_NODE_PATIENCE <= since.elapsed() {
-                    membership.take_back(shard, replica).await;
+                if limits::NEW_NODE_TIMEOUT <= since.elapsed() {
+                    membership.roll_back_change(shard, replica).await;
                     silent_since = None;
                 }
             }
@@ -106,116 +105,116 @@ pub(super) async fn reconcile(membership: &Membership, shard: &Shard) {
         tokio::select! {
             biased;
             changed = tables.changed() => if changed.is_err() { return },
-            () = shard.leadership_changed_from(&before) => {}
-            () = tokio::time::sleep(STEP_INTERVAL), if !is_settled => {}
+            () = shard.wait_leadership_change_from(&before) => {}
+            () = tokio::time::sleep(STEP_RETRY_INTERVAL), if !is_settled => {}
         }
     }
 }
 
-impl Membership {
+impl MembershipManager {
     /// Takes the step that falls to this replica, if one does.
-    async fn activation_step(&self, shard: &Shard, record: &ShardRecord) -> Result<(), String> {
+    async fn run_activation_step(&self, shard: &Shard, record: &ShardRecord) -> Result<(), String> {
         let deadline = Instant::now() + limits::BOOTSTRAP_TIMEOUT;
         // Not `leads`, which lags behind the event that woke this task.
-        if shard.role() == Role::Leader {
+        if shard.role() == ReplicaRole::Leader {
             let (slots, epoch) = (record.slots.clone(), record.epoch);
-            let own = Command::Own { slots, epoch };
-            let own = ChangeRequest { shard: record.group.shard, command: own };
-            self.router
-                .serve(&own, Route::Proxy, deadline)
-                .await
-                .map_err(|error| error.to_string())?;
+            let own = LogCommand::OwnSlots { slots, epoch };
+            let own = ShardChangeRequest { shard: record.group.shard, command: own };
+            self.router.serve(&own, ForwardingMode::Proxy, deadline).await.map_err(|error| error.to_string())?;
             let activate = MetaCommand::Activate { group: record.group, epoch };
             let activated = self.router.change_map(activate, deadline).await;
             return activated.map(drop).map_err(|error| error.to_string());
         }
-        if record.replicas.first() == Some(&shard.me()) && shard.is_blank() {
+        if record.replicas.first() == Some(&shard.replica_id()) && shard.is_uninitialized() {
             self.router.wait_for_newest_map(deadline).await?;
-            if creating(&self.ctx.table(), record.group) == Some(record) {
-                return shard.found(&record.replicas).await.map_err(|error| error.to_string());
+            if record_if_creating(&self.ctx.routing_table(), record.group) == Some(record) {
+                return shard.initialize_group(&record.replicas).await.map_err(|error| error.to_string());
             }
         }
         Ok(())
     }
 
-    /// Takes all steps that can be taken now. Returns the one that has to wait, or [`Step::There`].
-    async fn reconcile_steps(&self, shard: &Shard) -> Result<Step, String> {
+    /// Takes all steps that can be taken now. Returns the one that has to wait, or [`MembershipStepResult::Complete`].
+    async fn reconcile_steps(&self, shard: &Shard) -> Result<MembershipStepResult, String> {
         let id = shard.group().shard;
         loop {
-            let Some(seen) = shard.in_force() else { return Ok(Step::There) };
-            if is_at_rest(self.ctx.table().meta(), id, &seen) {
-                return Ok(Step::There);
+            let Some(seen) = shard.effective_membership() else { return Ok(MembershipStepResult::Complete) };
+            if members_match_map(self.ctx.routing_table().cluster_map(), id, &seen) {
+                return Ok(MembershipStepResult::Complete);
             }
             let deadline = Instant::now() + limits::BOOTSTRAP_TIMEOUT;
             self.router.wait_for_newest_map(deadline).await?;
-            let table = self.ctx.table();
-            if table.record_of(shard.group()).is_none() {
-                return Ok(Step::There);
+            let table = self.ctx.routing_table();
+            if table.group_record(shard.group()).is_none() {
+                return Ok(MembershipStepResult::Complete);
             }
-            match shard.take_step(&seen, &wanted(table.meta(), id, &seen), deadline).await? {
-                Step::Taken => {}
-                Step::There => self.report(shard, &seen, table.meta(), deadline).await?,
-                waits @ (Step::Waits(_) | Step::Silent(_)) => return Ok(waits),
+            match shard.step_toward_membership(&seen, &target_members(table.cluster_map(), id, &seen), deadline).await?
+            {
+                MembershipStepResult::Advanced => {}
+                MembershipStepResult::Complete => {
+                    self.report_change_result(shard, &seen, table.cluster_map(), deadline).await?
+                }
+                waits @ (MembershipStepResult::Blocked(_) | MembershipStepResult::Unresponsive(_)) => return Ok(waits),
             }
         }
     }
 
-    /// Cancels a change of members because a new replica does not answer.
-    async fn take_back(&self, shard: &Shard, silent: ReplicaId) {
+    /// Cancels a membership change because a new replica does not respond.
+    async fn roll_back_change(&self, shard: &Shard, silent: ReplicaId) {
         tracing::warn!(group = %shard.group(), %silent, "the membership change was abandoned");
-        let (at, shard) = (self.ctx.table().version(), shard.group().shard);
-        let decision = Box::new(Decision::TakeBack { shard });
+        let (at, shard) = (self.ctx.routing_table().version(), shard.group().shard);
+        let decision = Box::new(MapDecision::RollBack { shard });
         let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
         // If another decision came first, this is retried while the silence lasts.
         drop(self.router.change_map(MetaCommand::Decide { at, decision }, deadline).await);
     }
 
-    /// Tells the map what came of a change, if there is one.
-    async fn report(
+    /// Records a change's result in the map, if there is one.
+    async fn report_change_result(
         &self,
         shard: &Shard,
         seen: &EffectiveMembership,
-        map: &Meta,
+        map: &ClusterMap,
         deadline: Instant,
     ) -> Result<(), String> {
         let id = shard.group().shard;
-        let Some(change) = map.changes().get(&id) else { return Ok(()) };
-        if !shard.is_settled(seen, deadline).await {
+        let Some(change) = map.pending_changes().get(&id) else { return Ok(()) };
+        if !shard.is_membership_committed(seen, deadline).await {
             return Err("no majority has confirmed the membership yet".into());
         }
-        let made = seen.voters() == Some(set(&change.replicas));
-        assert!(made || change.taken_back, "{id}: nobody goes back who was not told to");
-        let report = MetaCommand::Changed { shard: id, number: change.number, made };
+        let completed = seen.stable_voters() == Some(to_replica_set(&change.replicas));
+        assert!(completed || change.is_rolling_back, "{id}: nobody goes back who was not told to");
+        let report = MetaCommand::MembershipChanged { shard: id, number: change.number, completed };
         self.router.change_map(report, deadline).await.map_err(|error| error.to_string())?;
-        tracing::info!(group = %shard.group(), made, "the membership has changed");
+        tracing::info!(group = %shard.group(), completed, "the membership has changed");
         Ok(())
     }
 }
 
 /// Whether the members match the local map. If that is stale, its next version wakes the loop.
-fn is_at_rest(map: &Meta, shard: ShardId, seen: &EffectiveMembership) -> bool {
-    !map.changes().contains_key(&shard) && seen.is(&wanted(map, shard, seen))
+fn members_match_map(map: &ClusterMap, shard: ShardId, seen: &EffectiveMembership) -> bool {
+    !map.pending_changes().contains_key(&shard) && seen.matches(&target_members(map, shard, seen))
 }
 
 /// Returns the members that the map asks for, where those in force are `seen`.
-fn wanted(map: &Meta, shard: ShardId, seen: &EffectiveMembership) -> Members {
-    let old = map.shards().get(&shard).map(|record| set(&record.replicas)).unwrap_or_default();
-    let voters = match map.changes().get(&shard) {
+fn target_members(map: &ClusterMap, shard: ShardId, seen: &EffectiveMembership) -> TargetMembership {
+    let old = map.shards().get(&shard).map(|record| to_replica_set(&record.replicas)).unwrap_or_default();
+    let voters = match map.pending_changes().get(&shard) {
         Some(change) => {
-            let new = set(&change.replicas);
+            let new = to_replica_set(&change.replicas);
             // A completed change stands, even if it was cancelled meanwhile.
-            if change.taken_back && seen.voters().as_ref() != Some(&new) { old } else { new }
+            if change.is_rolling_back && seen.stable_voters().as_ref() != Some(&new) { old } else { new }
         }
         None => old,
     };
     let joined = map.nodes().iter().filter(|(_, node)| node.phase != NodePhase::Joining);
     let learners = match shard {
-        ShardId::META => joined.map(|(node, _)| ReplicaId::in_meta(*node)).collect(),
+        ShardId::META => joined.map(|(node, _)| ReplicaId::in_meta_shard(*node)).collect(),
         _ => BTreeSet::new(),
     };
-    Members { learners: learners.difference(&voters).copied().collect(), voters }
+    TargetMembership { learners: learners.difference(&voters).copied().collect(), voters }
 }
 
-fn set(replicas: &[ReplicaId]) -> BTreeSet<ReplicaId> {
+fn to_replica_set(replicas: &[ReplicaId]) -> BTreeSet<ReplicaId> {
     replicas.iter().copied().collect()
 }

@@ -1,5 +1,5 @@
-//! Membership: makes the cluster match its map. [`Membership`] owns the lock under which this node
-//! joins and leaves. [`Membership::join`] starts the tasks; operators come in through [`changes`].
+//! Membership: makes the cluster match its map. [`MembershipManager`] owns the lock under which this node
+//! joins and leaves. [`MembershipManager::join_cluster`] starts the tasks; operators come in through [`changes`].
 //!
 //! ```text
 //!   replica of shard 0 -- applied --> map --+--> routing table
@@ -24,14 +24,14 @@ use steadfast_codec::types::{ClusterId, GroupId, ShardId};
 use steadfast_state::entry::meta::ShardRecord;
 use tokio::time::Instant;
 
-use super::status::Monitor;
-use crate::node::context::{Context, RoutingTable};
-use crate::node::leaders::Leaders;
-use crate::node::replicas::{Assignment, Replicas};
+use super::status::StatusMonitor;
+use crate::node::context::{NodeContext, RoutingTable};
+use crate::node::leaders::LeaderBalancer;
+use crate::node::replicas::{LocalReplicas, ReplicaAssignment};
 use crate::replica::Shard;
-use crate::routing::Router;
+use crate::routing::RequestRouter;
 use crate::sys::runtime;
-use crate::transport::refusal::Refusal;
+use crate::transport::refusal::ConnectionRefusal;
 
 pub mod changes;
 mod controller;
@@ -44,20 +44,19 @@ pub(crate) mod upgrade;
 const ERASE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Keeps this node, and the shards that it leads, in line with the map.
-pub(crate) struct Membership {
-    ctx: Arc<Context>,
-    replicas: Arc<Replicas>,
-    leaders: Arc<Leaders>,
-    router: Arc<Router>,
-    monitor: Arc<Monitor>,
+pub(crate) struct MembershipManager {
+    ctx: Arc<NodeContext>,
+    replicas: Arc<LocalReplicas>,
+    leaders: Arc<LeaderBalancer>,
+    router: Arc<RequestRouter>,
+    monitor: Arc<StatusMonitor>,
     /// Whether the replica of the meta shard is open or being repaired. Locked to open or close it:
     /// two replicas on one log would vote twice.
     joined: tokio::sync::Mutex<bool>,
 }
 
-/// Why a claim was not released.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ReleaseError {
+pub(crate) enum ReleaseClaimError {
     /// It never will be.
     #[error("the cluster is already bootstrapped; a claim can no longer be released")]
     Bootstrapped,
@@ -66,23 +65,23 @@ pub(crate) enum ReleaseError {
     Unknown(String),
 }
 
-impl Membership {
+impl MembershipManager {
     pub(crate) fn new(
-        ctx: Arc<Context>,
-        replicas: Arc<Replicas>,
-        leaders: Arc<Leaders>,
-        router: Arc<Router>,
-        monitor: Arc<Monitor>,
+        ctx: Arc<NodeContext>,
+        replicas: Arc<LocalReplicas>,
+        leaders: Arc<LeaderBalancer>,
+        router: Arc<RequestRouter>,
+        monitor: Arc<StatusMonitor>,
     ) -> Self {
         Self { ctx, replicas, leaders, router, monitor, joined: tokio::sync::Mutex::default() }
     }
 
     /// Joins the cluster that claimed this node. Idempotent, and safe to cancel.
-    pub(crate) async fn join(self: &Arc<Self>) -> Result<(), String> {
+    pub(crate) async fn join_cluster(self: &Arc<Self>) -> Result<(), String> {
         let membership = Arc::clone(self);
-        let joining = self.ctx.run_to_completion(async move {
-            membership.join_locked(&mut *membership.joined.lock().await).await
-        });
+        let joining = self
+            .ctx
+            .run_to_completion(async move { membership.join_locked(&mut *membership.joined.lock().await).await });
         joining.await.unwrap_or_else(|| Err("this node is stopping".into()))
     }
 
@@ -91,23 +90,22 @@ impl Membership {
         if *joined {
             return Ok(());
         }
-        let claim = self.ctx.directory.claimed();
+        let claim = self.ctx.directory.current_claim();
         let claim = claim.ok_or("this node is no longer claimed: it was released")?;
-        let peers: BTreeMap<_, _> =
-            claim.nodes.iter().filter(|(node, _)| *node != claim.node).cloned().collect();
+        let peers: BTreeMap<_, _> = claim.nodes.iter().filter(|(node, _)| *node != claim.node).cloned().collect();
         self.ctx.transport().set_peers(&peers);
-        let assignment = Assignment::in_meta(&claim);
+        let assignment = ReplicaAssignment::for_meta_shard(&claim);
         let opened = self.replicas.open(&assignment).await.map_err(|error| error.to_string())?;
         *joined = true;
         tracing::info!(cluster = %claim.cluster, node = %claim.node, "this node has joined");
         if let Some(shard) = opened {
-            self.start_following(&shard);
+            self.spawn_map_tasks(&shard);
             return Ok(());
         }
         let membership = Arc::clone(self);
         self.ctx.tasks.add(runtime::spawn(async move {
-            match membership.replicas.repair(&assignment).await {
-                Ok(shard) => membership.start_following(&shard),
+            match membership.replicas.repair_from_peer(&assignment).await {
+                Ok(shard) => membership.spawn_map_tasks(&shard),
                 Err(error) => membership.ctx.tasks.fail(error.to_string()),
             }
         }));
@@ -115,81 +113,75 @@ impl Membership {
     }
 
     /// Spawns the tasks that live as long as the replica of the meta shard.
-    fn start_following(self: &Arc<Self>, meta: &Shard) {
-        meta.own(runtime::spawn(follow_map(Arc::clone(self), meta.clone())));
+    fn spawn_map_tasks(self: &Arc<Self>, meta: &Shard) {
+        meta.attach_task(runtime::spawn(follow_cluster_map(Arc::clone(self), meta.clone())));
         let (membership, shard) = (Arc::clone(self), meta.clone());
-        meta.own(runtime::spawn(async move { members::reconcile(&membership, &shard).await }));
-        meta.own(runtime::spawn(controller::run(Arc::clone(self), meta.clone())));
+        meta.attach_task(runtime::spawn(async move { members::reconcile_members(&membership, &shard).await }));
+        meta.attach_task(runtime::spawn(controller::run_membership_controller(Arc::clone(self), meta.clone())));
     }
 
     /// Closes the replica of a cluster whose bootstrap was abandoned.
-    async fn leave(&self, joined: &mut bool) {
+    async fn leave_abandoned_cluster(&self, joined: &mut bool) {
         for shard in self.replicas.all() {
             self.replicas.close(&shard).await;
         }
-        self.ctx.set_table(RoutingTable::default());
+        self.ctx.set_routing_table(RoutingTable::default());
         self.ctx.transport().set_peers(&BTreeMap::new());
         *joined = false;
     }
 
     /// Gives up the claim of `cluster`, unless Raft has made any state under it.
-    pub(crate) async fn release_claim(
-        self: &Arc<Self>,
-        cluster: ClusterId,
-    ) -> Result<(), ReleaseError> {
+    pub(crate) async fn release_claim(self: &Arc<Self>, cluster: ClusterId) -> Result<(), ReleaseClaimError> {
         let mut joined = self.joined.lock().await;
         if self.ctx.directory.member().is_none_or(|member| member.cluster != cluster) {
             return Ok(());
         }
         if self.ctx.directory.has_raft_state() {
-            return Err(ReleaseError::Bootstrapped);
+            return Err(ReleaseClaimError::Bootstrapped);
         }
-        self.leave(&mut joined).await;
+        self.leave_abandoned_cluster(&mut joined).await;
         // The replica may have voted, or been given entries, until it had stopped.
         if self.ctx.directory.has_raft_state() {
             return match self.join_locked(&mut joined).await {
-                Ok(()) => Err(ReleaseError::Bootstrapped),
+                Ok(()) => Err(ReleaseClaimError::Bootstrapped),
                 Err(why) => Err(self.fail_release(format!(
                     "the replica of the meta shard has voted, was closed for a release, and cannot \
                      be opened again: {why}"
                 ))),
             };
         }
-        let released = self.ctx.directory.release(cluster).await;
+        let released = self.ctx.directory.release_claim(cluster).await;
         released.map_err(|error| self.fail_release(error.to_string()))
     }
 
     /// Fails the node, because it no longer knows whether it is claimed.
-    fn fail_release(&self, why: String) -> ReleaseError {
+    fn fail_release(&self, why: String) -> ReleaseClaimError {
         self.ctx.tasks.fail(why.clone());
-        ReleaseError::Unknown(why)
+        ReleaseClaimError::Unknown(why)
     }
 
     /// Returns the data replicas that the map assigns to this node.
-    fn assigned_replicas(&self) -> Vec<Assignment> {
-        let (me, table) = (self.ctx.me(), self.ctx.table());
-        let records = table.meta().shards().values();
+    fn assigned_replicas(&self) -> Vec<ReplicaAssignment> {
+        let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
+        let records = table.cluster_map().shards().values();
         let assignment = |record: &ShardRecord| {
-            let replicas = table.meta().replicas(record.group.shard);
+            let replicas = table.cluster_map().replicas(record.group.shard);
             let mine = *replicas.iter().find(|replica| replica.node() == me)?;
-            Some(Assignment { group: record.group, me: mine, replicas })
+            Some(ReplicaAssignment { group: record.group, me: mine, replicas })
         };
-        records
-            .filter(|record| record.group.shard != ShardId::META)
-            .filter_map(assignment)
-            .collect()
+        records.filter(|record| record.group.shard != ShardId::META).filter_map(assignment).collect()
     }
 
     /// Closes replicas that the map no longer lists. One that is still opening is closed later.
-    async fn close_unlisted(&self) {
-        let table = self.ctx.table();
+    async fn close_unlisted_replicas(&self) {
+        let table = self.ctx.routing_table();
         if !table.is_known() {
             return;
         }
         for shard in self.replicas.all() {
             let group = shard.group();
-            if group.shard != ShardId::META && !table.lists(group, shard.me()) {
-                tracing::info!(%group, me = %shard.me(), "the map no longer has this replica here");
+            if group.shard != ShardId::META && !table.lists_replica(group, shard.replica_id()) {
+                tracing::info!(%group, me = %shard.replica_id(), "the map no longer has this replica here");
                 self.replicas.close(&shard).await;
             }
         }
@@ -197,26 +189,26 @@ impl Membership {
 }
 
 /// Follows the map that `meta` applies, for ever.
-async fn follow_map(membership: Arc<Membership>, meta: Shard) {
-    let mut progress = meta.progress();
+async fn follow_cluster_map(membership: Arc<MembershipManager>, meta: Shard) {
+    let mut progress = meta.watch_progress();
     // One future per group: successive replicas share a log, so they must not overlap.
     let mut groups = BTreeSet::new();
     let mut running: FuturesUnordered<BoxFuture<'static, GroupId>> = FuturesUnordered::new();
-    let mut announcing = std::pin::pin!(peers::announce(&membership));
-    let mut erasing = std::pin::pin!(erase_leftovers(&membership));
+    let mut announcing = std::pin::pin!(peers::announce_own_addresses(&membership));
+    let mut erasing = std::pin::pin!(erase_former_replicas(&membership));
     loop {
         drop(progress.borrow_and_update());
-        let map = Arc::clone(meta.content().state.meta());
-        if membership.ctx.table().version() != map.version() {
+        let map = Arc::clone(meta.content().state.cluster_map());
+        if membership.ctx.routing_table().version() != map.version() {
             tracing::info!(version = %map.version(), "the map has changed");
-            membership.replicas.set_eviction_policy(map.eviction());
-            membership.ctx.set_table(RoutingTable::of(map));
+            membership.replicas.set_eviction_policy(map.eviction_policy());
+            membership.ctx.set_routing_table(RoutingTable::from_map(map));
         }
-        if membership.ctx.table().meta().has_left(membership.ctx.me()) {
-            membership.ctx.tasks.set_removed(Refusal::left(membership.ctx.me()).text);
+        if membership.ctx.routing_table().cluster_map().has_left(membership.ctx.node_id()) {
+            membership.ctx.tasks.set_removed(ConnectionRefusal::node_removed(membership.ctx.node_id()).text);
         }
         membership.update_peers(&meta);
-        membership.close_unlisted().await;
+        membership.close_unlisted_replicas().await;
         for assignment in membership.assigned_replicas() {
             if groups.insert(assignment.group) {
                 running.push(Box::pin(run_replica(Arc::clone(&membership), assignment)));
@@ -235,42 +227,40 @@ async fn follow_map(membership: Arc<Membership>, meta: Shard) {
 }
 
 /// Opens a replica, activates its group and reconciles its members, while the map lists it.
-async fn run_replica(membership: Arc<Membership>, assignment: Assignment) -> GroupId {
+async fn run_replica(membership: Arc<MembershipManager>, assignment: ReplicaAssignment) -> GroupId {
     // A failure is noted for this shard; the others go on.
     let opened = membership.replicas.open_or_repair(&assignment).await;
     let serving = async {
         if let Some(shard) = opened {
-            members::activate(&membership, &shard).await;
-            members::reconcile(&membership, &shard).await;
+            members::activate_group(&membership, &shard).await;
+            members::reconcile_members(&membership, &shard).await;
         }
         std::future::pending().await
     };
     tokio::select! {
         biased;
-        () = membership.ctx.until_unlisted(assignment.group, assignment.me) => {}
+        () = membership.ctx.wait_until_unlisted(assignment.group, assignment.me) => {}
         () = serving => {}
     }
     assignment.group
 }
 
 /// Erases the data of former replicas, once a quorum confirms that they are gone.
-async fn erase_leftovers(membership: &Membership) {
-    let mut tables = membership.ctx.watch_table();
+async fn erase_former_replicas(membership: &MembershipManager) {
+    let mut tables = membership.ctx.watch_routing_table();
     loop {
         drop(tables.borrow_and_update());
         let deadline = Instant::now() + limits::BOOTSTRAP_TIMEOUT;
-        if membership.replicas.has_leftovers().await {
+        if membership.replicas.has_leftover_data().await {
             let erased = match membership.router.wait_for_newest_map(deadline).await {
-                Ok(()) => {
-                    membership.replicas.erase_unlisted().await.map_err(|error| error.to_string())
-                }
+                Ok(()) => membership.replicas.erase_unlisted_groups().await.map_err(|error| error.to_string()),
                 Err(why) => Err(why),
             };
             if let Err(why) = &erased {
                 tracing::info!(why, "the data of former replicas cannot be removed yet");
             }
             // What was being opened just then is closed first.
-            if erased.is_err() || membership.replicas.has_leftovers().await {
+            if erased.is_err() || membership.replicas.has_leftover_data().await {
                 tokio::time::sleep(ERASE_INTERVAL).await;
                 continue;
             }

@@ -14,36 +14,36 @@ use steadfast_codec::types::{NodeId, ReplicaId};
 use steadfast_state::entry::meta::MetaCommand;
 use tokio::time::{Instant, sleep};
 
-use super::Membership;
+use super::MembershipManager;
 use crate::node::context::RoutingTable;
 use crate::replica::Shard;
-use crate::sys::net::Address;
+use crate::sys::net::PeerAddress;
 
 /// Time between checks. It doubles while the same peers are missing.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(15);
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
 /// Asks the seeds while any peer is missing.
-pub(crate) async fn rediscover(membership: Arc<Membership>) {
+pub(crate) async fn rediscover_peers(membership: Arc<MembershipManager>) {
     if membership.ctx.config.seeds.is_empty() {
         return;
     }
-    let (mut pause, mut missed) = (PAUSE_MIN, BTreeSet::new());
+    let (mut pause, mut missed) = (BACKOFF_MIN, BTreeSet::new());
     loop {
         sleep(pause).await;
         let now = membership.missing_peers();
         let has_changed = now.is_empty() || now != missed;
-        pause = if has_changed { PAUSE_MIN } else { PAUSE_MAX.min(2 * pause) };
+        pause = if has_changed { BACKOFF_MIN } else { BACKOFF_MAX.min(2 * pause) };
         missed = now;
         if !missed.is_empty() {
-            membership.ask_seeds().await;
+            membership.query_seeds().await;
         }
     }
 }
 
 /// Announces this node's addresses and zone whenever the map has others.
-pub(super) async fn announce(membership: &Membership) {
-    let mut tables = membership.ctx.watch_table();
+pub(super) async fn announce_own_addresses(membership: &MembershipManager) {
+    let mut tables = membership.ctx.watch_routing_table();
     let mut pause = limits::ANNOUNCE_RETRY_MIN;
     loop {
         let table = Arc::clone(&tables.borrow_and_update());
@@ -66,24 +66,24 @@ pub(super) async fn announce(membership: &Membership) {
     }
 }
 
-impl Membership {
+impl MembershipManager {
     fn missing_peers(&self) -> BTreeSet<NodeId> {
         let peers = self.ctx.transport().peers().into_iter();
-        peers.filter(|peer| !peer.is_connected()).map(|peer| peer.node()).collect()
+        peers.filter(|peer| !peer.is_connected()).map(|peer| peer.node_id()).collect()
     }
 
-    /// Asks at every address of every seed who is there.
-    async fn ask_seeds(&self) {
+    /// Queries every address of every seed for its node.
+    async fn query_seeds(&self) {
         let Some(own) = self.ctx.directory.member() else { return };
-        let resolve = |seed| self.ctx.seams.net.resolve(seed);
+        let resolve = |seed| self.ctx.io.net.resolve(seed);
         let found = join_all(self.ctx.config.seeds.iter().map(resolve)).await;
-        let places: BTreeSet<Address> = found.into_iter().flatten().flatten().collect();
-        let met = join_all(places.iter().map(|place| self.ctx.transport().meet(place))).await;
+        let places: BTreeSet<PeerAddress> = found.into_iter().flatten().flatten().collect();
+        let met = join_all(places.iter().map(|place| self.ctx.transport().fetch_node_info(place))).await;
         for (place, met) in places.iter().zip(met) {
             match met.map(|met| (met.member, met)) {
                 Ok((Some(member), met)) if member.cluster == own.cluster => {
                     if member.node != own.node {
-                        self.ctx.transport().sighted(member.node, met.start().boot, met.peer);
+                        self.ctx.transport().record_peer_address(member.node, met.current_boot().boot, met.peer);
                     }
                 }
                 Ok(_) => tracing::debug!(%place, "a seed is not a node of this cluster"),
@@ -96,58 +96,60 @@ impl Membership {
     /// must tell them of their removal. Nodes newer than the map stay too: one may lead the meta
     /// shard while this node replays old maps.
     pub(super) fn update_peers(&self, meta: &Shard) {
-        let (me, table) = (self.ctx.me(), self.ctx.table());
+        let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
         if !table.is_known() {
             return;
         }
-        let nodes = table.meta().nodes().iter();
+        let nodes = table.cluster_map().nodes().iter();
         let mut peers: BTreeMap<_, _> =
-            nodes.map(|(node, record)| (*node, Address(record.addresses.peer.clone()))).collect();
+            nodes.map(|(node, record)| (*node, PeerAddress(record.addresses.peer.clone()))).collect();
         peers.remove(&me);
-        let members: BTreeSet<_> = meta.members().into_iter().map(ReplicaId::node).collect();
+        let members: BTreeSet<_> = meta.member_replicas().into_iter().map(ReplicaId::node).collect();
         for peer in self.ctx.transport().peers() {
-            let node = peer.node();
-            let stays = members.contains(&node) || table.meta().last_node() < node;
+            let node = peer.node_id();
+            let stays = members.contains(&node) || table.cluster_map().last_node_id() < node;
             if stays && peers.len() < limits::NODES_MAX {
-                peers.entry(node).or_insert_with(|| peer.listed());
+                peers.entry(node).or_insert_with(|| peer.listed_address());
             }
         }
-        self.ctx.directory.forget(|node| table.meta().has_left(node) && !peers.contains_key(&node));
+        self.ctx
+            .directory
+            .forget_departed_peers(|node| table.cluster_map().has_left(node) && !peers.contains_key(&node));
         self.ctx.transport().set_peers(&peers);
     }
 
     /// Whether a node joined after the local map, or without a map after the claim.
     pub(crate) fn is_newer_than_map(&self, node: NodeId) -> bool {
-        let table = self.ctx.table();
-        if node == self.ctx.me() {
+        let table = self.ctx.routing_table();
+        if node == self.ctx.node_id() {
             return false;
         }
         if table.is_known() {
-            return table.meta().last_node() < node;
+            return table.cluster_map().last_node_id() < node;
         }
-        let claim = self.ctx.directory.claimed();
+        let claim = self.ctx.directory.current_claim();
         let last = claim.and_then(|claim| claim.nodes.iter().map(|(node, _)| *node).max());
         last.is_some_and(|last| last < node)
     }
 
     /// Returns the command that corrects this node's record in the map, if it is out of date.
     fn pending_announcement(&self, table: &RoutingTable) -> Option<MetaCommand> {
-        let (node, addresses) = (self.ctx.me(), self.ctx.own_addresses());
-        let record = table.meta().nodes().get(&node)?;
+        let (node, addresses) = (self.ctx.node_id(), self.ctx.own_addresses());
+        let record = table.cluster_map().nodes().get(&node)?;
         if record.addresses != addresses {
             return Some(MetaCommand::Announce { node, addresses });
         }
         let zone = self.ctx.config.zone.as_ref()?;
-        (record.zone != *zone).then(|| MetaCommand::Zone { node, zone: zone.clone() })
+        (record.zone != *zone).then(|| MetaCommand::SetZone { node, zone: zone.clone() })
     }
 
     /// Returns an error if another node answers at this node's advertised address. An address that
     /// this node cannot reach, as behind NAT, is assumed to be right.
     pub(crate) async fn check_advertised_address(&self) -> Option<String> {
         let address = &self.ctx.config.peer_advertise;
-        let meeting = self.ctx.transport().meet(address);
+        let meeting = self.ctx.transport().fetch_node_info(address);
         let met = tokio::time::timeout(limits::BOOTSTRAP_TIMEOUT, meeting).await.ok()?.ok()?;
-        (met.directory != self.ctx.directory.present().directory).then(|| {
+        (met.directory != self.ctx.directory.handshake_info().directory).then(|| {
             format!(
                 "this node is advertised to its peers as {address}, but another node responds \
                  there; give each its own address with --advertise-peer"

@@ -1,17 +1,15 @@
 //! The progress of operators' requests, as any node can tell from the map and its peers' reports.
 
 use steadfast_codec::types::{NodeId, OperationId};
-use steadfast_state::entry::membership::Request;
-use steadfast_state::machine::meta::{Meta, NodePhase, OperationRecord};
+use steadfast_state::entry::membership::MembershipRequest;
+use steadfast_state::machine::meta::{ClusterMap, NodePhase, OperationRecord};
 
-use super::Membership;
+use super::MembershipManager;
 use crate::cluster::placement::plan::{self};
 use crate::cluster::placement::policy;
 
-/// An operation, and how far it has come.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Progress {
-    /// Which one.
+pub struct MembershipOperationProgress {
     pub operation: OperationId,
     /// What the map knows of it.
     pub record: OperationRecord,
@@ -19,41 +17,44 @@ pub struct Progress {
     pub changes_left: usize,
     /// Bytes that new replicas are still to be sent, over all operations.
     pub bytes_left: u64,
-    /// Why it is stalled, if it is.
-    pub waits_for: Option<String>,
+    pub stall_reason: Option<String>,
     /// What should be known before a drained node is stopped.
     pub warnings: Vec<String>,
 }
 
-/// What is still to be done, for all operations that go on.
+/// The remaining work of all running operations.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct RemainingWork {
+pub(crate) struct RemainingPlacementWork {
     changes: usize,
     bytes: u64,
-    /// Why the first change that cannot begin does not.
+    /// Why the first blocked change cannot start.
     stuck: Option<String>,
 }
 
-impl Membership {
+impl MembershipManager {
     /// Returns how far an operation has come by this map, if that remembers it.
-    pub(crate) fn progress_of(&self, map: &Meta, operation: OperationId) -> Option<Progress> {
+    pub(crate) fn operation_progress(
+        &self,
+        map: &ClusterMap,
+        operation: OperationId,
+    ) -> Option<MembershipOperationProgress> {
         let record = map.operations().get(&operation)?;
-        Some(self.progress(map, operation, record, &self.remaining_work(map, [record])))
+        Some(self.build_progress(map, operation, record, &self.remaining_work(map, [record])))
     }
 
-    /// Returns what is still to be done, if any of these operations goes on.
+    /// Returns the remaining work, if any of these operations is running.
     pub(crate) fn remaining_work<'a>(
         &self,
-        map: &Meta,
+        map: &ClusterMap,
         operations: impl IntoIterator<Item = &'a OperationRecord>,
-    ) -> RemainingWork {
+    ) -> RemainingPlacementWork {
         if operations.into_iter().all(|record| record.ended.is_some()) {
-            return RemainingWork::default();
+            return RemainingPlacementWork::default();
         }
-        let cluster_state = self.monitor.cluster_state();
-        let (left, stuck) = plan::remaining(map, &cluster_state);
-        let begun = plan::under_way(map, &cluster_state);
-        RemainingWork {
+        let cluster_state = self.monitor.placement_observations();
+        let (left, stuck) = plan::remaining_changes(map, &cluster_state);
+        let begun = plan::changes_in_progress(map, &cluster_state);
+        RemainingPlacementWork {
             changes: begun.len() + left.len(),
             bytes: begun.iter().chain(&left).map(|change| change.bytes).sum(),
             stuck: match stuck.first() {
@@ -64,42 +65,41 @@ impl Membership {
         }
     }
 
-    pub(crate) fn progress(
+    pub(crate) fn build_progress(
         &self,
-        map: &Meta,
+        map: &ClusterMap,
         operation: OperationId,
         record: &OperationRecord,
-        ahead: &RemainingWork,
-    ) -> Progress {
-        let drained = if let Request::Drain { node } = record.request { Some(node) } else { None };
-        let holds =
-            |node: &NodeId| map.nodes().get(node).is_some_and(|it| it.phase == NodePhase::Draining);
+        ahead: &RemainingPlacementWork,
+    ) -> MembershipOperationProgress {
+        let drained = if let MembershipRequest::Drain { node } = record.request { Some(node) } else { None };
+        let holds = |node: &NodeId| map.nodes().get(node).is_some_and(|it| it.phase == NodePhase::Draining);
         let warnings = drained
             .filter(holds)
-            .map(|node| plan::unprotected(map, node, &self.monitor.cluster_state()));
-        let mut progress = Progress {
+            .map(|node| plan::redundancy_warnings(map, node, &self.monitor.placement_observations()));
+        let mut progress = MembershipOperationProgress {
             operation,
             record: record.clone(),
             changes_left: 0,
             bytes_left: 0,
-            waits_for: None,
+            stall_reason: None,
             warnings: warnings.into_iter().flatten().collect(),
         };
         if record.ended.is_none() {
             progress.changes_left = ahead.changes;
             progress.bytes_left = ahead.bytes;
-            let joins = record.node.filter(|_| matches!(record.request, Request::Add { .. }));
-            let held_up = || policy::held_up(map, &self.monitor.cluster_state(), joins?);
-            progress.waits_for = match drained {
-                Some(node) => self.still_leads(node),
+            let joins = record.node.filter(|_| matches!(record.request, MembershipRequest::Add { .. }));
+            let held_up = || policy::why_node_lacks_replicas(map, &self.monitor.placement_observations(), joins?);
+            progress.stall_reason = match drained {
+                Some(node) => self.describe_remaining_leadership(node),
                 None => ahead.stuck.clone().or_else(held_up),
             };
         }
         progress
     }
 
-    fn still_leads(&self, node: NodeId) -> Option<String> {
-        let led: Vec<_> = self.monitor.led_by(node).iter().map(ToString::to_string).collect();
+    fn describe_remaining_leadership(&self, node: NodeId) -> Option<String> {
+        let led: Vec<_> = self.monitor.shards_led_by(node).iter().map(ToString::to_string).collect();
         (!led.is_empty()).then(|| format!("{node} still leads {}", led.join(", ")))
     }
 }

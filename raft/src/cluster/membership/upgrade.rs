@@ -6,7 +6,7 @@
 //!                 then Release{0.2} --> the map: entries and snapshots may hold what came with 0.2
 //! ```
 //!
-//! The note is in the [identity](crate::node::directory::identity), which every build reads before it changes anything. It comes before
+//! The note is in the [identity](crate::node::test_dir::identity), which every build reads before it changes anything. It comes before
 //! the first byte that an earlier release cannot read; and it stays where the map is never told, for a leader
 //! that ended in between: then the next one does both again.
 
@@ -14,22 +14,22 @@ use std::io;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use steadfast_codec::types::{GroupId, NodeId, Release};
+use steadfast_codec::types::{GroupId, NodeId, ReleaseVersion};
 use steadfast_codec::{Decode, DecodeError, Encode, limits};
-use steadfast_state::machine::meta::Meta;
+use steadfast_state::machine::meta::ClusterMap;
 use tokio::time::timeout;
 
-use super::Membership;
-use crate::node::own_release;
-use crate::sys::disk::is_passing;
-use crate::transport::frame::{Kind, Reason, Refused};
-use crate::transport::peer::Peer;
-use crate::transport::refusal::{Code, Refusal};
+use super::MembershipManager;
+use crate::node::build_release;
+use crate::sys::disk::is_transient;
+use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
+use crate::transport::peer::PeerHandle;
+use crate::transport::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 
-impl Membership {
+impl MembershipManager {
     /// Returns the release to raise the map to, once every node runs it and has recorded that.
-    pub(super) async fn next_release(&self, map: &Meta) -> Option<Release> {
-        let release = self.release_of_all(map).filter(|release| map.release() < *release)?;
+    pub(super) async fn next_cluster_release(&self, map: &ClusterMap) -> Option<ReleaseVersion> {
+        let release = self.lowest_running_release(map).filter(|release| map.release() < *release)?;
         let noting = map.nodes().keys().map(|node| self.require_release(*node, release));
         match try_join_all(noting).await {
             Ok(_) => Some(release),
@@ -41,45 +41,44 @@ impl Membership {
     }
 
     /// Returns the release that every node of the map runs at least, if all are connected.
-    fn release_of_all(&self, map: &Meta) -> Option<Release> {
+    fn lowest_running_release(&self, map: &ClusterMap) -> Option<ReleaseVersion> {
         let release = |node: &NodeId| {
-            if *node == self.ctx.me() {
-                return Some(own_release());
+            if *node == self.ctx.node_id() {
+                return Some(build_release());
             }
-            let peer = self.ctx.transport().peer(*node).filter(Peer::is_connected)?;
-            Release::of(&peer.announced()?.build)
+            let peer = self.ctx.transport().peer(*node).filter(PeerHandle::is_connected)?;
+            ReleaseVersion::parse(&peer.announcement()?.build)
         };
         let releases: Option<Vec<_>> = map.nodes().keys().map(release).collect();
         releases?.into_iter().min()
     }
 
-    async fn require_release(&self, node: NodeId, release: Release) -> Result<(), String> {
-        if node == self.ctx.me() {
+    async fn require_release(&self, node: NodeId, release: ReleaseVersion) -> Result<(), String> {
+        if node == self.ctx.node_id() {
             return self.record_release(release).await.map_err(|error| error.to_string());
         }
-        let peer =
-            self.ctx.transport().peer(node).ok_or_else(|| format!("{node} is not a peer"))?;
-        let asked = peer.request(Kind::Need, GroupId::default(), encode(release));
+        let peer = self.ctx.transport().peer(node).ok_or_else(|| format!("{node} is not a peer"))?;
+        let asked = peer.request(PeerRequestKind::Need, GroupId::default(), encode_release(release));
         let waiting = asked.map_err(|error| error.to_string())?;
         match timeout(limits::BOOTSTRAP_TIMEOUT, waiting).await {
-            Ok(answer) => answer.map(drop).map_err(|error| format!("{node}: {error}")),
+            Ok(response) => response.map(drop).map_err(|error| format!("{node}: {error}")),
             Err(_elapsed) => Err(format!("{node} did not respond in time")),
         }
     }
 
-    /// Notes for the leader of the meta shard what the data here needs.
-    pub(crate) async fn handle_need(&self, body: Bytes) -> Result<Bytes, Refused> {
-        let release = decode(body)?;
+    /// Records the release that the local data requires, at the meta leader's request.
+    pub(crate) async fn handle_require_release(&self, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
+        let release = decode_release(body)?;
         let noted = self.record_release(release).await;
         noted
             .map(|()| Bytes::new())
-            .map_err(|error| Refused::new(Reason::NotNow, error.to_string()))
+            .map_err(|error| PeerRequestRefusal::new(PeerRefusalReason::NotNow, error.to_string()))
     }
 
-    async fn record_release(&self, release: Release) -> io::Result<()> {
-        let noted = self.ctx.directory.need(release).await;
+    async fn record_release(&self, release: ReleaseVersion) -> io::Result<()> {
+        let noted = self.ctx.directory.require_release(release).await;
         if let Err(error) = &noted
-            && !is_passing(error)
+            && !is_transient(error)
         {
             self.ctx.tasks.fail(format!("the identity cannot be written: {error}"));
         }
@@ -88,20 +87,19 @@ impl Membership {
 }
 
 /// Rejects a node whose release is too old to read the logs.
-pub(crate) fn check_release(map: &Meta, build: &str) -> Result<(), Refusal> {
+pub(crate) fn check_release(map: &ClusterMap, build: &str) -> Result<(), ConnectionRefusal> {
     let needed = map.release();
-    if needed <= Release::of(build).unwrap_or_default() {
+    if needed <= ReleaseVersion::parse(build).unwrap_or_default() {
         return Ok(());
     }
-    let text =
-        format!("this cluster needs release {needed}, but that node runs {build}: upgrade it");
-    Err(Refusal::new(Code::Version, text))
+    let text = format!("this cluster needs release {needed}, but that node runs {build}: upgrade it");
+    Err(ConnectionRefusal::new(ConnectionRefusalCode::Version, text))
 }
 
-fn encode(release: Release) -> Bytes {
+fn encode_release(release: ReleaseVersion) -> Bytes {
     release.to_bytes()
 }
 
-fn decode(body: Bytes) -> Result<Release, DecodeError> {
-    Release::from_bytes(body)
+fn decode_release(body: Bytes) -> Result<ReleaseVersion, DecodeError> {
+    ReleaseVersion::from_bytes(body)
 }

@@ -1,4 +1,4 @@
-//! Replica placement, as pure functions. [`place`] lays out a new cluster; the result goes into the
+//! Replica placement, as pure functions. [`initial_placement`] lays out a new cluster; the result goes into the
 //! map, so it may differ between releases. [`policy`] decides later moves, and [`plan`] previews
 //! them.
 //!
@@ -18,19 +18,18 @@
 //! - *The rest*: to the nodes with the fewest replicas. With few shards per node the counts can be
 //!   somewhat uneven; a test says by how much.
 //!
-//! The meta shard has a replica on every node (D8). A single node has one replica of each shard.
+//! The meta shard has a replica on every node (decision 17). A single node has one replica of each shard.
 
 use std::ops::RangeInclusive;
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{Epoch, GroupId, NodeId, ReplicaId, ShardId, Slot};
-use steadfast_state::entry::meta::{Phase, ShardRecord};
+use steadfast_codec::types::{GroupId, MapEpoch, NodeId, ReplicaId, ShardId, Slot};
+use steadfast_state::entry::meta::{GroupPhase, ShardRecord};
 
 pub mod plan;
 pub(crate) mod policy;
 
-/// The version of the first slot map.
-pub(crate) const FIRST_EPOCH: Epoch = Epoch(1);
+pub(crate) const FIRST_EPOCH: MapEpoch = MapEpoch(1);
 /// The counter of the first replicas of every node.
 pub(crate) const FIRST_COUNTER: u32 = 1;
 
@@ -39,14 +38,14 @@ pub(crate) const FIRST_COUNTER: u32 = 1;
 /// # Panics
 ///
 /// If there are no nodes, fewer nodes than replicas, or a number is out of bounds.
-pub(crate) fn place(nodes: &[NodeId], shards: u32, replicas: usize) -> Vec<ShardRecord> {
+pub(crate) fn initial_placement(nodes: &[NodeId], shards: u32, replicas: usize) -> Vec<ShardRecord> {
     assert!((1..=nodes.len()).contains(&replicas), "{replicas} replicas on {} nodes", nodes.len());
     let slots = split_slots(shards);
-    let orders = orders(nodes.len(), 1 + shards as usize, replicas);
+    let orders = replica_preference_orders(nodes.len(), 1 + shards as usize, replicas);
     let record = |(order, shard): (Vec<usize>, u32)| ShardRecord {
-        group: GroupId::first(ShardId(shard)),
+        group: GroupId::first_attempt(ShardId(shard)),
         // The meta shard serves, or the map would not be there.
-        phase: if shard == ShardId::META.0 { Phase::Active } else { Phase::Creating },
+        phase: if shard == ShardId::META.0 { GroupPhase::Active } else { GroupPhase::Creating },
         replicas: order.iter().map(|&at| ReplicaId::new(nodes[at], FIRST_COUNTER)).collect(),
         slots: match shard.checked_sub(1) {
             None => Vec::new(),
@@ -59,7 +58,7 @@ pub(crate) fn place(nodes: &[NodeId], shards: u32, replicas: usize) -> Vec<Shard
 
 /// Returns, for each shard, the nodes of its replicas in order of preference. Nodes are numbers
 /// below `nodes`; shard 0 is on all of them.
-fn orders(nodes: usize, shards: usize, replicas: usize) -> Vec<Vec<usize>> {
+fn replica_preference_orders(nodes: usize, shards: usize, replicas: usize) -> Vec<Vec<usize>> {
     let first = |shard: usize| shard % nodes;
     let mut leads = vec![0; nodes];
     (0..shards).for_each(|shard| leads[first(shard)] += 1);
@@ -71,12 +70,12 @@ fn orders(nodes: usize, shards: usize, replicas: usize) -> Vec<Vec<usize>> {
         let wanted = if shard == 0 { nodes } else { replicas };
         let mut order = vec![first(shard)];
         if 1 < wanted {
-            order.push(least(&leads_without[first(shard)], &has, &order));
+            order.push(least_loaded_node(&leads_without[first(shard)], &has, &order));
             leads_without[first(shard)][order[1]] += 1;
         }
         order.iter().for_each(|&node| has[node] += 1);
         while order.len() < wanted {
-            let next = least(&has, &has, &order);
+            let next = least_loaded_node(&has, &has, &order);
             has[next] += 1;
             order.push(next);
         }
@@ -87,21 +86,18 @@ fn orders(nodes: usize, shards: usize, replicas: usize) -> Vec<Vec<usize>> {
 
 /// Returns the node with the lowest count that is not in `order`; of several, the one with the
 /// lowest second count, and of several the next one after the first in `order`.
-fn least(counts: &[usize], second: &[usize], order: &[usize]) -> usize {
+fn least_loaded_node(counts: &[usize], second: &[usize], order: &[usize]) -> usize {
     let nodes = counts.len();
     let round = (1..nodes).map(|step| (order[0] + step) % nodes);
     let free = round.filter(|node| !order.contains(node));
-    free.min_by_key(|&node| (counts[node], second[node]))
-        .expect("there are more nodes than replicas so far")
+    free.min_by_key(|&node| (counts[node], second[node])).expect("there are more nodes than replicas so far")
 }
 
 /// Cuts all slots into `shards` ranges, in order, whose lengths differ by at most one.
 fn split_slots(shards: u32) -> Vec<RangeInclusive<Slot>> {
     assert!((1..=limits::SHARDS_MAX).contains(&shards), "{shards} shards");
     let start = |at: u32| at * u32::from(Slot::COUNT) / shards;
-    let slot = |number: u32| {
-        u16::try_from(number).ok().and_then(Slot::new).expect("the slots are split, not added to")
-    };
+    let slot = |number: u32| u16::try_from(number).ok().and_then(Slot::new).expect("the slots are split, not added to");
     (0..shards).map(|at| slot(start(at))..=slot(start(at + 1) - 1)).collect()
 }
 

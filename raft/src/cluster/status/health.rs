@@ -6,37 +6,36 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use steadfast_codec::types::{NodeId, ReplicaId, ShardId};
-use steadfast_state::entry::eviction::Policy;
+use steadfast_state::entry::eviction::EvictionPolicy;
 use tokio::time::Instant;
 
-use super::Monitor;
-use super::warnings::{self, Observed, Warning};
+use super::StatusMonitor;
+use super::warnings::{self, ClusterWarning, WarningInputs};
 use crate::replica::Shard;
-use crate::transport::exchange::Health;
+use crate::transport::exchange::NodeHealthReport;
 
 /// Memory is full when less than 1/N of the limit is free.
-const FREE_PART: u64 = 64;
-/// For how long a refused write counts as a sign of full memory, unless room is made.
+const FREE_MEMORY_DIVISOR: u64 = 64;
+/// How long a refused write indicates full memory, unless memory is freed.
 const REFUSAL_AGE_MAX: Duration = Duration::from_secs(60);
-/// How long after an import evictions still count as its effect: followers ask for room once a second.
+/// How long after an import evictions are attributed to it: followers request them once a second.
 const IMPORT_EFFECT_TIME: Duration = Duration::from_secs(3);
 /// For how long evictions during an import are reported.
 const IMPORT_REPORT_TIME: Duration = Duration::from_secs(600);
 
-/// What is wrong in the cluster, as far as one node knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Conditions {
+pub struct ClusterProblems {
     /// The nodes that are not ready, and why. Nodes before release 0.3 do not tell their peers.
     pub unready: BTreeMap<NodeId, String>,
     /// What an operator should fix, although all nodes may be ready.
-    pub warnings: Vec<Warning>,
+    pub warnings: Vec<ClusterWarning>,
 }
 
 /// A running import. Keys that are evicted while it lives are reported.
 #[must_use = "the import ends when this is dropped"]
-pub struct ImportGuard(Arc<Monitor>);
+pub struct RunningImportGuard(Arc<StatusMonitor>);
 
-impl fmt::Debug for ImportGuard {
+impl fmt::Debug for RunningImportGuard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("ImportGuard")
     }
@@ -44,7 +43,7 @@ impl fmt::Debug for ImportGuard {
 
 /// The evictions that coincided with imports.
 #[derive(Debug, Default)]
-pub(super) struct Imports {
+pub(super) struct ImportEvictionTracker {
     running: usize,
     ended: Option<Instant>,
     /// The local replicas' count of evicted keys at the last update.
@@ -53,7 +52,7 @@ pub(super) struct Imports {
     evicted: Option<(u64, Instant)>,
 }
 
-impl Imports {
+impl ImportEvictionTracker {
     /// Takes in the current count of evicted keys. Returns how many recent imports have displaced.
     fn update(&mut self, evicted_total: u64) -> u64 {
         let new = evicted_total.saturating_sub(self.evicted_total);
@@ -67,24 +66,24 @@ impl Imports {
     }
 }
 
-impl Drop for ImportGuard {
+impl Drop for RunningImportGuard {
     fn drop(&mut self) {
-        let mut imports = self.0.imports();
+        let mut imports = self.0.lock_imports();
         imports.running -= 1;
         imports.ended = Some(Instant::now());
     }
 }
 
-impl Monitor {
-    pub(crate) fn begin_import(self: &Arc<Self>) -> ImportGuard {
+impl StatusMonitor {
+    pub(crate) fn begin_import(self: &Arc<Self>) -> RunningImportGuard {
         self.evicted_by_imports();
-        self.imports().running += 1;
-        ImportGuard(Arc::clone(self))
+        self.lock_imports().running += 1;
+        RunningImportGuard(Arc::clone(self))
     }
 
-    pub(super) fn health(&self) -> Health {
-        Health {
-            unready: self.unready(),
+    pub(super) fn own_health(&self) -> NodeHealthReport {
+        NodeHealthReport {
+            unready: self.why_not_ready(),
             memory_bytes: self.replicas.state_bytes(),
             memory_bytes_max: self.ctx.config.settings.memory_bytes_max,
             is_memory_full: self.is_memory_full(),
@@ -93,39 +92,42 @@ impl Monitor {
         }
     }
 
-    pub(crate) fn warnings(&self) -> Vec<Warning> {
-        let table = self.ctx.table();
-        let mut nodes = self.peer_reports.health();
-        nodes.insert(self.ctx.me(), self.health());
-        nodes.retain(|node, _| table.meta().nodes().contains_key(node));
-        let records = table.meta().shards().values().filter(|it| it.group.shard != ShardId::META);
+    pub(crate) fn warnings(&self) -> Vec<ClusterWarning> {
+        let table = self.ctx.routing_table();
+        let mut nodes = self.peer_reports.recent_health();
+        nodes.insert(self.ctx.node_id(), self.own_health());
+        nodes.retain(|node, _| table.cluster_map().nodes().contains_key(node));
+        let records = table.cluster_map().shards().values().filter(|it| it.group.shard != ShardId::META);
         let hosts = records.map(|it| it.replicas.iter().copied().map(ReplicaId::node).collect());
-        warnings::find(&Observed { policy: table.meta().eviction(), nodes, hosts: hosts.collect() })
+        warnings::find_warnings(&WarningInputs {
+            policy: table.cluster_map().eviction_policy(),
+            nodes,
+            hosts: hosts.collect(),
+        })
     }
 
     /// Whether writes that add data are refused: one just was, or nearly any would be.
     fn is_memory_full(&self) -> bool {
         let Some(bytes_max) = self.ctx.config.settings.memory_bytes_max else { return false };
-        let (bytes, policy) = (self.replicas.state_bytes(), self.ctx.table().meta().eviction());
-        let bytes_with_margin = bytes + bytes_max / FREE_PART;
-        let has_refused = self.ctx.memory_refusal().is_some_and(|refusal| {
+        let (bytes, policy) = (self.replicas.state_bytes(), self.ctx.routing_table().cluster_map().eviction_policy());
+        let bytes_with_margin = bytes + bytes_max / FREE_MEMORY_DIVISOR;
+        let has_refused = self.ctx.last_memory_refusal().is_some_and(|refusal| {
             refusal.at.elapsed() < REFUSAL_AGE_MAX
                 && refusal.policy == policy
                 && refusal.state_bytes <= bytes_with_margin
         });
-        let can_evict = |shard: &Shard| {
-            policy != Policy::NoEviction && 0 < shard.content().state.evictable_bytes(policy)
-        };
+        let can_evict =
+            |shard: &Shard| policy != EvictionPolicy::NoEviction && 0 < shard.content().state.evictable_bytes(policy);
         has_refused || bytes_max <= bytes_with_margin && !self.replicas.all().iter().any(can_evict)
     }
 
     pub(super) fn evicted_by_imports(&self) -> u64 {
         // Locked first, so that counts are taken in in the order in which they were read.
-        let mut imports = self.imports();
-        imports.update(self.replicas.all().iter().map(|shard| shard.counts().evicted).sum())
+        let mut imports = self.lock_imports();
+        imports.update(self.replicas.all().iter().map(|shard| shard.stats().evicted).sum())
     }
 
-    fn imports(&self) -> MutexGuard<'_, Imports> {
+    fn lock_imports(&self) -> MutexGuard<'_, ImportEvictionTracker> {
         self.imports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -137,8 +139,8 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_evictions_during_an_import_count_and_not_for_ever() {
-        let mut imports = Imports::default();
+    async fn only_evictions_during_a_recent_import_are_reported() {
+        let mut imports = ImportEvictionTracker::default();
         assert_eq!(imports.update(50), 0, "no import runs");
         imports.running = 1;
         assert_eq!(imports.update(80), 30);

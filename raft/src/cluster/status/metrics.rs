@@ -10,17 +10,16 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
-use super::Monitor;
+use super::StatusMonitor;
 use crate::replica::Shard;
 
-type PerShard = Family<[(&'static str, String); 1], Gauge>;
-pub(crate) type Labels = [(&'static str, String); 2];
+type PerShardGauges = Family<[(&'static str, String); 1], Gauge>;
+pub(crate) type LabelPair = [(&'static str, String); 2];
 
-/// The histograms that the shards keep, each with its shard's number.
 #[derive(Debug)]
-struct Histograms(Vec<(u32, Histogram)>);
+struct PerShardHistograms(Vec<(u32, Histogram)>);
 
-impl EncodeMetric for Histograms {
+impl EncodeMetric for PerShardHistograms {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         for (shard, histogram) in &self.0 {
             let label = [("shard", shard.to_string())];
@@ -37,9 +36,9 @@ impl EncodeMetric for Histograms {
 /// Per-shard counts under a name that ends in `_total`. The name without that suffix is a gauge,
 /// for compatibility. OpenMetrics would take both for one counter, so this has no type.
 #[derive(Debug)]
-struct Totals(Vec<(u32, u64)>);
+struct PerShardTotals(Vec<(u32, u64)>);
 
-impl EncodeMetric for Totals {
+impl EncodeMetric for PerShardTotals {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         for (shard, count) in &self.0 {
             let label = [("shard", shard.to_string())];
@@ -53,22 +52,18 @@ impl EncodeMetric for Totals {
     }
 }
 
-impl Monitor {
-    pub(crate) fn register_log(&self, registry: &mut Registry) {
-        let counts = self.ctx.directory.wal().counts();
+impl StatusMonitor {
+    pub(crate) fn register_log_metrics(&self, registry: &mut Registry) {
+        let counts = self.ctx.directory.wal().stats();
         let mut counter = |name: &str, help: &str, value: u64| {
             registry.register(name, help, ConstCounter::new(value));
         };
         counter("log_batches", "Batches written to the log", counts.batches);
         counter("log_written_bytes", "Bytes written to the log, padding included", counts.bytes);
-        counter(
-            "log_syncs",
-            "Log fdatasync calls; fewer per write means better group commit",
-            counts.syncs,
-        );
+        counter("log_syncs", "Log fdatasync calls; fewer per write means better group commit", counts.syncs);
         counter("log_records", "Records written for shards", counts.records);
         let mut gauge = |name: &str, help: &str, value: u64| {
-            registry.register(name, help, gauge(value));
+            registry.register(name, help, gauge_with_value(value));
         };
         gauge("log_segments", "Segments in use", counts.segments);
         gauge("log_disk_bytes", "Size of the log files", counts.disk_bytes);
@@ -87,23 +82,21 @@ impl Monitor {
         gauge(
             "log_synced_sequence",
             "Sequence number of the last durable batch",
-            self.ctx.directory.wal().synced().0,
+            self.ctx.directory.wal().last_synced().0,
         );
     }
 
-    pub(crate) fn register_shards(&self, registry: &mut Registry) {
+    pub(crate) fn register_shard_metrics(&self, registry: &mut Registry) {
         let shards = self.replicas.all();
         let mut family = |name: &str, help: &str, value: &dyn Fn(&Shard) -> u64| {
-            let family = PerShard::default();
+            let family = PerShardGauges::default();
             for shard in &shards {
                 let label = [("shard", shard.group().shard.0.to_string())];
-                family.get_or_create(&label).set(clamp(value(shard)));
+                family.get_or_create(&label).set(clamp_to_i64(value(shard)));
             }
             registry.register(name, help, family);
         };
-        family("shard_leads", "1 if this replica is the shard's leader, else 0", &|it| {
-            it.leads().into()
-        });
+        family("shard_leads", "1 if this replica is the shard's leader, else 0", &|it| it.is_leader().into());
         family("shard_term", "The replica's term", &|it| it.leadership().term.number);
         family("shard_applied_index", "Index of the last applied entry", &|it| {
             it.content().position.map_or(0, |position| position.index)
@@ -111,69 +104,51 @@ impl Monitor {
         family("shard_last_index", "Index of the last log entry", &|it| {
             it.log().state().last.map_or(0, |position| position.index)
         });
-        family("shard_keys", "Keys stored, including expired ones", &|it| {
-            it.content().state.keys()
-        });
-        family("shard_state_bytes", "Data size counted against memory_max", &|it| {
-            it.content().state.bytes()
-        });
+        family("shard_keys", "Keys stored, including expired ones", &|it| it.content().state.key_count());
+        family("shard_state_bytes", "Data size counted against memory_max", &|it| it.content().state.bytes());
         family(
             "shard_key_waits",
             "Requests blocked on a key change; Redis clients blocked on the same key count as one",
-            &|it| it.key_waits(),
+            &|it| it.key_waiter_count(),
         );
     }
 
     /// Registers what only grows: as a counter, and under its first name as a gauge.
-    pub(crate) fn register_shard_counts(&self, registry: &mut Registry) {
+    pub(crate) fn register_shard_counters(&self, registry: &mut Registry) {
         let shards = self.replicas.all();
         let mut count = |name: &str, help: &str, value: &dyn Fn(&Shard) -> u64| {
-            let old = PerShard::default();
+            let old = PerShardGauges::default();
             let counts: Vec<_> = shards.iter().map(|it| (it.group().shard.0, value(it))).collect();
             for (shard, count) in &counts {
-                old.get_or_create(&[("shard", shard.to_string())]).set(clamp(*count));
+                old.get_or_create(&[("shard", shard.to_string())]).set(clamp_to_i64(*count));
             }
-            registry.register(format!("{name}_total"), help, Totals(counts));
+            registry.register(format!("{name}_total"), help, PerShardTotals(counts));
             registry.register(name, format!("The same as {name}_total"), old);
         };
-        count("shard_mutations", "Mutations applied: the shard's revision", &|it| {
-            it.content().state.applied().0
-        });
-        count("shard_proposals", "Entries proposed by this replica", &|it| it.counts().entries);
-        count("shard_proposed_commands", "Commands in proposed entries", &|it| {
-            it.counts().commands
-        });
-        count("shard_read_rounds", "Quorum confirmation rounds for reads", &|it| {
-            it.counts().rounds
-        });
+        count("shard_mutations", "Mutations applied: the shard's revision", &|it| it.content().state.revision().0);
+        count("shard_proposals", "Entries proposed by this replica", &|it| it.stats().entries);
+        count("shard_proposed_commands", "Commands in proposed entries", &|it| it.stats().commands);
+        count("shard_read_rounds", "Quorum confirmation rounds for reads", &|it| it.stats().rounds);
         count(
             "shard_read_fallbacks",
             "Read rounds that fell back to shard heartbeats: unresponsive peer or new leader",
-            &|it| it.counts().fallbacks,
+            &|it| it.stats().fallbacks,
         );
-        count("shard_confirmed_reads", "Reads served by confirmation rounds", &|it| {
-            it.counts().reads
-        });
-        count("shard_read_hits", "Read hits on this replica", &|it| it.counts().hits);
-        count("shard_read_misses", "Read misses on this replica", &|it| it.counts().misses);
-        count("shard_evicted_keys", "Keys evicted", &|it| it.counts().evicted);
-        count("shard_expired_keys", "Keys removed on expiry", &|it| it.counts().expired);
-        count("shard_leader_changes", "Leader changes seen by this replica", &|it| {
-            it.counts().leader_changes
-        });
+        count("shard_confirmed_reads", "Reads served by confirmation rounds", &|it| it.stats().reads);
+        count("shard_read_hits", "Read hits on this replica", &|it| it.stats().hits);
+        count("shard_read_misses", "Read misses on this replica", &|it| it.stats().misses);
+        count("shard_evicted_keys", "Keys evicted", &|it| it.stats().evicted);
+        count("shard_expired_keys", "Keys removed on expiry", &|it| it.stats().expired);
+        count("shard_leader_changes", "Leader changes seen by this replica", &|it| it.stats().leader_changes);
     }
 
     pub(crate) fn register_histograms(&self, registry: &mut Registry) {
         let help = "Log fdatasync latency";
-        registry.register(
-            "log_sync_seconds",
-            help,
-            self.ctx.directory.wal().sync_seconds().clone(),
-        );
+        registry.register("log_sync_seconds", help, self.ctx.directory.wal().sync_seconds().clone());
         let shards = self.replicas.all();
         let mut family = |name: &str, help: &str, of: &dyn Fn(&Shard) -> &Histogram| {
             let histograms = shards.iter().map(|it| (it.group().shard.0, of(it).clone()));
-            registry.register(name, help, Histograms(histograms.collect()));
+            registry.register(name, help, PerShardHistograms(histograms.collect()));
         };
         family("shard_entry_commands", "Commands per proposed entry (batch size)", &|it| {
             &it.histograms().entry_commands
@@ -181,11 +156,7 @@ impl Monitor {
         family("shard_queue_seconds", "Queueing time of an entry's first command", &|it| {
             &it.histograms().queue_seconds
         });
-        family(
-            "shard_apply_seconds",
-            "Time that applying entries blocked readers",
-            &Shard::apply_seconds,
-        );
+        family("shard_apply_seconds", "Time that applying entries blocked readers", &Shard::apply_seconds);
         family("shard_entry_seconds", "Seconds from proposing an entry to applying it", &|it| {
             &it.histograms().entry_seconds
         });
@@ -195,12 +166,12 @@ impl Monitor {
     }
 }
 
-fn gauge(value: u64) -> Gauge {
+fn gauge_with_value(value: u64) -> Gauge {
     let gauge = Gauge::default();
-    gauge.set(clamp(value));
+    gauge.set(clamp_to_i64(value));
     gauge
 }
 
-fn clamp(value: u64) -> i64 {
+fn clamp_to_i64(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }

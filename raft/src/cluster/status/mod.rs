@@ -1,24 +1,24 @@
-//! Status, readiness, metrics and alerts. [`Monitor`] owns the peers' latest [`reports`]. All
+//! Status, readiness, metrics and alerts. [`StatusMonitor`] owns the peers' latest [`reports`]. All
 //! answers come from local knowledge, so they need no quorum and may be stale.
 
 use std::sync::{Arc, Mutex, OnceLock};
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{NodeId, ReplicaId, Role, ShardId, Term};
-use steadfast_state::entry::membership::Addresses;
-use steadfast_state::entry::meta::{Phase, ShardRecord};
+use steadfast_codec::types::{LeaderTerm, NodeId, ReplicaId, ReplicaRole, ShardId};
+use steadfast_state::entry::membership::NodeAddresses;
+use steadfast_state::entry::meta::{GroupPhase, ShardRecord};
 
-use self::health::Imports;
+use self::health::ImportEvictionTracker;
 use self::reports::PeerReports;
-use crate::node::api::{NodeStatus, ShardRoute, ShardStatus};
-use crate::node::context::Context;
-use crate::node::leaders::Leaders;
-use crate::node::replicas::Replicas;
-use crate::node::within;
+use crate::node::api::{LocalShardStatus, NodeStatus, ShardRoute};
+use crate::node::context::NodeContext;
+use crate::node::is_age_within;
+use crate::node::leaders::LeaderBalancer;
+use crate::node::replicas::LocalReplicas;
 use crate::replica::Shard;
-use crate::sys::net::Address;
-use crate::transport::exchange::Ports;
-use crate::transport::peer::Peer;
+use crate::sys::net::PeerAddress;
+use crate::transport::exchange::ClientPorts;
+use crate::transport::peer::PeerHandle;
 
 pub(crate) mod alerts;
 pub mod cache;
@@ -27,50 +27,49 @@ pub(crate) mod metrics;
 pub(crate) mod reports;
 pub mod warnings;
 
-/// Why a node with a full disk should not be sent requests.
-const DISK_FULL: &str = "its disk is full, so it takes no writes; free some space on the disk of its data \
+const DISK_FULL_REASON: &str = "its disk is full, so it takes no writes; free some space on the disk of its data \
                          directory";
 
-/// Reports the state of this node and of the cluster.
-pub(crate) struct Monitor {
-    pub(crate) ctx: Arc<Context>,
-    replicas: Arc<Replicas>,
-    leaders: Arc<Leaders>,
+pub(crate) struct StatusMonitor {
+    pub(crate) ctx: Arc<NodeContext>,
+    replicas: Arc<LocalReplicas>,
+    leaders: Arc<LeaderBalancer>,
     peer_reports: PeerReports,
-    pub(crate) ports: OnceLock<Ports>,
-    imports: Mutex<Imports>,
+    pub(crate) ports: OnceLock<ClientPorts>,
+    imports: Mutex<ImportEvictionTracker>,
 }
 
-impl Monitor {
-    pub(crate) fn new(ctx: Arc<Context>, replicas: Arc<Replicas>, leaders: Arc<Leaders>) -> Self {
+impl StatusMonitor {
+    pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>, leaders: Arc<LeaderBalancer>) -> Self {
         let (peer_reports, ports, imports) = Default::default();
         Self { ctx, replicas, leaders, peer_reports, ports, imports }
     }
 
-    pub(crate) fn unready(&self) -> Option<String> {
+    pub(crate) fn why_not_ready(&self) -> Option<String> {
         if self.ctx.tasks.is_stopping() {
             return Some("the node is stopping".into());
         }
-        let (me, table) = (self.ctx.me(), self.ctx.table());
+        let (me, table) = (self.ctx.node_id(), self.ctx.routing_table());
         if self.replicas.get(ShardId::META).is_none() {
-            return Some(self.replicas.no_replica().to_string());
+            return Some(self.replicas.no_map_refusal().to_string());
         }
         if !table.is_known() {
             return Some("it has not received the cluster map yet".into());
         }
         // Not the replicas that are being moved here: no quorum depends on them yet.
-        let needed = table.meta().shards().values().filter(|record| {
-            record.phase == Phase::Active && record.replicas.iter().any(|it| it.node() == me)
-        });
-        let unserved = needed.clone().find_map(|record| self.why_unserved(record));
+        let needed =
+            table.cluster_map().shards().values().filter(|record| {
+                record.phase == GroupPhase::Active && record.replicas.iter().any(|it| it.node() == me)
+            });
+        let unserved = needed.clone().find_map(|record| self.why_shard_unavailable(record));
         let is_full = self.ctx.directory.wal().is_disk_full();
-        unserved.or_else(|| is_full.then(|| DISK_FULL.into())).or_else(|| self.why_behind(needed))
+        unserved.or_else(|| is_full.then(|| DISK_FULL_REASON.into())).or_else(|| self.why_catching_up(needed))
     }
 
     /// Says which replicas are still catching up. Until they have, writes would wait for them if another node stopped.
-    fn why_behind<'a>(&self, needed: impl Iterator<Item = &'a ShardRecord>) -> Option<String> {
-        let replicas = needed.filter_map(|record| self.replicas.of_group(record.group));
-        let mut behind = replicas.filter(|shard| !shard.leads() && !shard.is_caught_up());
+    fn why_catching_up<'a>(&self, needed: impl Iterator<Item = &'a ShardRecord>) -> Option<String> {
+        let replicas = needed.filter_map(|record| self.replicas.get_by_group(record.group));
+        let mut behind = replicas.filter(|shard| !shard.is_leader() && !shard.is_caught_up());
         let first = behind.next()?.group().shard;
         Some(match behind.count() {
             0 => format!("shard {first} is catching up with its leader"),
@@ -79,13 +78,13 @@ impl Monitor {
     }
 
     /// Returns why an active shard with a replica here cannot be served.
-    fn why_unserved(&self, record: &ShardRecord) -> Option<String> {
+    fn why_shard_unavailable(&self, record: &ShardRecord) -> Option<String> {
         let id = record.group.shard;
-        let Some(shard) = self.replicas.of_group(record.group) else {
-            let why = self.replicas.why_absent(id);
+        let Some(shard) = self.replicas.get_by_group(record.group) else {
+            let why = self.replicas.why_unopened(id);
             return Some(format!("shard {id} {}", why.as_deref().unwrap_or("is being opened")));
         };
-        if let Some(why) = shard.halted() {
+        if let Some(why) = shard.halt_reason() {
             return Some(format!("shard {id} has halted: {why}"));
         }
         if let Some(why) = self.why_leaderless(&shard) {
@@ -95,71 +94,71 @@ impl Monitor {
         (!owns).then(|| format!("shard {id} is still bootstrapping"))
     }
 
-    /// Returns why the shard has no working leader. Raft does not say: a leader without a quorum
-    /// stays one, and its followers believe in it until they hear of another.
+    /// Returns why the shard has no working leader. Raft does not say: a leader without a quorum stays one, and its
+    /// followers keep it until they learn of another.
     fn why_leaderless(&self, shard: &Shard) -> Option<String> {
         let Some(leader) = shard.leadership().leader else { return Some("has no leader".into()) };
-        if leader == shard.me() {
-            let confirmed = self.replicas.is_confirmed(shard);
+        if leader == shard.replica_id() {
+            let confirmed = self.replicas.is_confirmed_leader(shard);
             return (!confirmed).then(|| "is led here, but no majority confirms it".into());
         }
         let node = leader.node();
         let heard = self.ctx.transport().peer(node).and_then(|peer| peer.heard_ms_ago());
-        let silent = !within(heard, limits::PEER_SILENCE_MAX);
+        let silent = !is_age_within(heard, limits::PEER_SILENCE_MAX);
         silent.then(|| format!("is led by {node}, which is not responding"))
     }
 
     /// Returns the addresses and reachability of all nodes, by id.
     pub(crate) fn node_statuses(&self) -> Vec<NodeStatus> {
-        let Some(claim) = self.ctx.directory.claimed() else { return Vec::new() };
-        let table = self.ctx.table();
-        let recorded = table.meta().nodes().iter();
-        let mut listed: Vec<(NodeId, Addresses)> =
+        let Some(claim) = self.ctx.directory.current_claim() else { return Vec::new() };
+        let table = self.ctx.routing_table();
+        let recorded = table.cluster_map().nodes().iter();
+        let mut listed: Vec<(NodeId, NodeAddresses)> =
             recorded.map(|(node, record)| (*node, record.addresses.clone())).collect();
         if !table.is_known() {
-            let addresses = |it: &Address| Addresses { peer: it.0.clone(), http: String::new() };
+            let addresses = |it: &PeerAddress| NodeAddresses { peer: it.0.clone(), http: String::new() };
             listed = claim.nodes.iter().map(|(node, it)| (*node, addresses(it))).collect();
         }
         listed.into_iter().map(|(node, it)| self.node_status(claim.node, node, it)).collect()
     }
 
     /// Prefers the addresses that a node announced to those that are `listed`.
-    fn node_status(&self, me: NodeId, node: NodeId, listed: Addresses) -> NodeStatus {
+    fn node_status(&self, me: NodeId, node: NodeId, listed: NodeAddresses) -> NodeStatus {
         let peer = self.ctx.transport().peer(node);
-        let told = peer.as_ref().and_then(Peer::announced);
-        let told = told.map(|told| Addresses { peer: told.peer.0, http: told.http });
+        let told = peer.as_ref().and_then(PeerHandle::announcement);
+        let told = told.map(|told| NodeAddresses { peer: told.peer.0, http: told.http });
         let newest = if node == me { self.ctx.own_addresses() } else { told.unwrap_or(listed) };
-        let phase = self.ctx.table().meta().nodes().get(&node).map(|record| record.phase);
+        let phase = self.ctx.routing_table().cluster_map().nodes().get(&node).map(|record| record.phase);
         NodeStatus {
             node,
             phase: phase.unwrap_or_default(),
-            peer: Address(newest.peer),
+            peer: PeerAddress(newest.peer),
             http: Some(newest.http).filter(|http| !http.is_empty()),
             heard_ms_ago: match &peer {
                 _ if node == me => Some(0),
                 Some(peer) => peer.heard_ms_ago(),
                 None => None,
             },
-            unreachable: peer.and_then(|peer| peer.unreachable()),
+            unreachable: peer.and_then(|peer| peer.unreachable_reason()),
         }
     }
 
     /// Describes the local replicas, including those that cannot be opened.
-    pub(crate) fn shard_statuses(&self) -> Vec<ShardStatus> {
+    pub(crate) fn shard_statuses(&self) -> Vec<LocalShardStatus> {
         let mut statuses: Vec<_> = self.replicas.all().iter().map(shard_status).collect();
-        let table = self.ctx.table();
-        let absent = self.replicas.absent_shards();
+        let table = self.ctx.routing_table();
+        let absent = self.replicas.unopened_shards();
         statuses.extend(absent.iter().map(|shard| {
-            let record = table.record(*shard);
+            let record = table.shard_record(*shard);
             let replicas = record.map(|record| &record.replicas[..]).unwrap_or_default();
             let voters = replicas.iter().map(|replica| replica.node()).collect();
-            absent_status(*shard, voters)
+            unopened_replica_status(*shard, voters)
         }));
         statuses.sort_by_key(|status| status.shard);
         statuses
     }
 
-    pub(crate) fn route_to(&self, record: &ShardRecord) -> ShardRoute {
+    pub(crate) fn shard_route(&self, record: &ShardRecord) -> ShardRoute {
         let shard = record.group.shard;
         let led = self.leader_and_age(shard);
         ShardRoute {
@@ -171,12 +170,12 @@ impl Monitor {
         }
     }
 
-    /// Returns a shard's leader as the local replica knows it, and when it was last heard of.
+    /// Returns a shard's leader as the local replica knows it, and the time since last contact.
     pub(crate) fn leader_and_age(&self, shard: ShardId) -> Option<(NodeId, Option<u64>)> {
         let replica = self.replicas.get(shard)?;
         let leader = replica.leadership().leader?;
         let node = ReplicaId::node(leader);
-        let age_ms = if leader == replica.me() {
+        let age_ms = if leader == replica.replica_id() {
             replica.confirmed_ms_ago()
         } else {
             self.ctx.transport().peer(node).and_then(|peer| peer.heard_ms_ago())
@@ -185,12 +184,12 @@ impl Monitor {
     }
 }
 
-fn absent_status(shard: ShardId, voters: Vec<NodeId>) -> ShardStatus {
-    ShardStatus {
+fn unopened_replica_status(shard: ShardId, voters: Vec<NodeId>) -> LocalShardStatus {
+    LocalShardStatus {
         shard,
-        role: Role::Halted,
+        role: ReplicaRole::Halted,
         leader: None,
-        term: Term::default(),
+        term: LeaderTerm::default(),
         voters,
         last: None,
         applied: None,
@@ -200,18 +199,18 @@ fn absent_status(shard: ShardId, voters: Vec<NodeId>) -> ShardStatus {
     }
 }
 
-fn shard_status(shard: &Shard) -> ShardStatus {
+fn shard_status(shard: &Shard) -> LocalShardStatus {
     let leadership = shard.leadership();
     let content = shard.content();
-    ShardStatus {
+    LocalShardStatus {
         shard: shard.group().shard,
         role: shard.role(),
         leader: leadership.leader.map(ReplicaId::node),
         term: leadership.term,
-        voters: shard.voters().concat(),
+        voters: shard.voter_sets().concat(),
         last: shard.log().state().last,
         applied: content.position,
-        keys: content.state.keys(),
+        keys: content.state.key_count(),
         bytes: content.state.bytes(),
         confirmed_ms_ago: shard.confirmed_ms_ago(),
     }

@@ -7,19 +7,19 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{Epoch, GroupId, ReplicaId, ShardId, Slot};
+use steadfast_codec::types::{GroupId, MapEpoch, ReplicaId, ShardId, Slot};
 use steadfast_state::entry::meta::ShardRecord;
-use steadfast_state::machine::meta::Meta;
+use steadfast_state::machine::meta::ClusterMap;
 
 #[derive(Debug, Default)]
 pub(crate) struct RoutingTable {
-    meta: Arc<Meta>,
+    meta: Arc<ClusterMap>,
     /// Ascending and disjoint.
     slots: Vec<(RangeInclusive<Slot>, ShardId)>,
 }
 
 impl RoutingTable {
-    pub(crate) fn of(meta: Arc<Meta>) -> Self {
+    pub(crate) fn from_map(meta: Arc<ClusterMap>) -> Self {
         let ranges = |record: &ShardRecord| {
             let shard = record.group.shard;
             record.slots.clone().into_iter().map(move |range| (range, shard))
@@ -29,38 +29,38 @@ impl RoutingTable {
         Self { meta, slots }
     }
 
-    pub(crate) fn meta(&self) -> &Meta {
+    pub(crate) fn cluster_map(&self) -> &ClusterMap {
         &self.meta
     }
 
     /// Returns the map's count of changes. 0: it is not known.
-    pub(crate) fn version(&self) -> Epoch {
+    pub(crate) fn version(&self) -> MapEpoch {
         self.meta.version()
     }
 
     pub(crate) fn is_known(&self) -> bool {
-        self.version() != Epoch(0)
+        self.version() != MapEpoch(0)
     }
 
     /// Returns the shard that should own `slot`, if the map is known.
-    pub(crate) fn shard_of(&self, slot: Slot) -> Option<ShardId> {
+    pub(crate) fn shard_for_slot(&self, slot: Slot) -> Option<ShardId> {
         let at = self.slots.partition_point(|(range, _)| *range.end() < slot);
         let (range, shard) = self.slots.get(at)?;
         range.contains(&slot).then_some(*shard)
     }
 
-    pub(crate) fn record(&self, shard: ShardId) -> Option<&ShardRecord> {
+    pub(crate) fn shard_record(&self, shard: ShardId) -> Option<&ShardRecord> {
         self.meta.shards().get(&shard)
     }
 
     /// Returns the record of a group's shard, unless another group has replaced it.
-    pub(crate) fn record_of(&self, group: GroupId) -> Option<&ShardRecord> {
-        self.record(group.shard).filter(|record| record.group == group)
+    pub(crate) fn group_record(&self, group: GroupId) -> Option<&ShardRecord> {
+        self.shard_record(group.shard).filter(|record| record.group == group)
     }
 
     /// Whether the map lists this replica in this group: joining, staying or leaving.
-    pub(crate) fn lists(&self, group: GroupId, replica: ReplicaId) -> bool {
-        self.record_of(group).is_some() && self.meta.replicas(group.shard).contains(&replica)
+    pub(crate) fn lists_replica(&self, group: GroupId, replica: ReplicaId) -> bool {
+        self.group_record(group).is_some() && self.meta.replicas(group.shard).contains(&replica)
     }
 
     /// Returns each shard's share of [`limits::HISTORY_BYTES_MAX`].
@@ -74,56 +74,56 @@ impl RoutingTable {
 mod tests {
 
     use steadfast_codec::types::{ClusterId, LogTime, NodeId};
-    use steadfast_state::entry::membership::Addresses;
-    use steadfast_state::entry::meta::{Bootstrap, MetaCommand};
-    use steadfast_state::entry::{Command, Entry};
-    use steadfast_state::machine::State;
+    use steadfast_state::entry::membership::NodeAddresses;
+    use steadfast_state::entry::meta::{InitialClusterMap, MetaCommand};
+    use steadfast_state::entry::{CommandEntry, LogCommand};
+    use steadfast_state::machine::ShardStateMachine;
 
     use super::*;
     use crate::cluster::placement;
 
-    fn table(shards: u32) -> RoutingTable {
+    fn table_with_shards(shards: u32) -> RoutingTable {
         let nodes = [NodeId(1), NodeId(2), NodeId(3)];
-        let first = Bootstrap {
+        let first = InitialClusterMap {
             cluster: ClusterId(7),
-            nodes: nodes.map(|node| (node, Addresses::default())).to_vec(),
-            shards: placement::place(&nodes, shards, 3),
+            nodes: nodes.map(|node| (node, NodeAddresses::default())).to_vec(),
+            shards: placement::initial_placement(&nodes, shards, 3),
         };
-        let commands = vec![Command::Meta(MetaCommand::Bootstrap(first))];
-        let mut state = State::default();
-        state.apply(&Entry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
-        RoutingTable::of(Arc::clone(state.meta()))
+        let commands = vec![LogCommand::Meta(MetaCommand::Bootstrap(first))];
+        let mut state = ShardStateMachine::default();
+        state.apply(&CommandEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+        RoutingTable::from_map(Arc::clone(state.cluster_map()))
     }
 
     #[test]
-    fn every_slot_is_found_where_the_map_has_it() {
+    fn every_slot_routes_to_its_shard_in_the_map() {
         for shards in [1, 6, 256] {
-            let table = table(shards);
+            let table = table_with_shards(shards);
             assert!(table.is_known());
             for number in 0..Slot::COUNT {
                 let slot = Slot::new(number).expect("a slot");
-                let shard = table.shard_of(slot).expect("every slot has a shard");
-                let record = table.record(shard).expect("it is in the map");
+                let shard = table.shard_for_slot(slot).expect("every slot has a shard");
+                let record = table.shard_record(shard).expect("it is in the map");
                 assert!(record.slots.iter().any(|range| range.contains(&slot)), "slot {slot}");
             }
         }
     }
 
     #[test]
-    fn without_a_map_nothing_is_known() {
+    fn empty_routing_table_routes_nothing() {
         let table = RoutingTable::default();
         assert!(!table.is_known());
-        assert_eq!(table.shard_of(Slot::new(0).expect("a slot")), None);
-        assert_eq!(table.record(ShardId::META), None);
+        assert_eq!(table.shard_for_slot(Slot::new(0).expect("a slot")), None);
+        assert_eq!(table.shard_record(ShardId::META), None);
     }
 
     #[test]
-    fn another_attempt_is_another_group() {
-        let table = table(2);
-        let group = GroupId::first(ShardId(1));
+    fn replica_is_not_listed_under_another_attempt_or_counter() {
+        let table = table_with_shards(2);
+        let group = GroupId::first_attempt(ShardId(1));
         let replica = ReplicaId::new(NodeId(1), 1);
-        assert!(table.lists(group, replica));
-        assert!(!table.lists(group, ReplicaId::new(NodeId(1), 2)));
-        assert!(!table.lists(GroupId { attempt: 2, ..group }, replica));
+        assert!(table.lists_replica(group, replica));
+        assert!(!table.lists_replica(group, ReplicaId::new(NodeId(1), 2)));
+        assert!(!table.lists_replica(GroupId { attempt: 2, ..group }, replica));
     }
 }

@@ -7,30 +7,30 @@ use crate::sys::runtime::{self, Task, watch};
 
 /// The background tasks of a node, and whether it is stopping or has failed.
 #[derive(Default)]
-pub(crate) struct Tasks {
+pub(crate) struct BackgroundTasks {
     running: Mutex<Vec<Task<()>>>,
     stopping: AtomicBool,
     removed: AtomicBool,
-    failure: watch::Sender<Option<String>>,
+    failure: watch::FifoWatchSender<Option<String>>,
 }
 
-impl Tasks {
+impl BackgroundTasks {
     /// Keeps `task` until the node stops.
     pub(crate) fn add(&self, task: Task<()>) {
-        self.reap();
-        self.running().push(task);
+        self.reap_finished();
+        self.lock_running().push(task);
     }
 
     /// Drops finished tasks, and fails the node if one has panicked.
-    pub(crate) fn reap(&self) {
-        let mut running = self.running();
-        if let Some(why) = runtime::reap(&mut running) {
+    pub(crate) fn reap_finished(&self) {
+        let mut running = self.lock_running();
+        if let Some(why) = runtime::reap_finished_tasks(&mut running) {
             self.fail(format!("a background task has exited: {why}"));
         }
     }
 
     pub(crate) fn abort_all(&self) {
-        self.running().drain(..).for_each(|task| task.abort());
+        self.lock_running().drain(..).for_each(|task| task.abort());
     }
 
     pub(crate) fn set_stopping(&self) {
@@ -44,20 +44,20 @@ impl Tasks {
     /// Records a fatal error. The first one is kept.
     pub(crate) fn fail(&self, why: String) {
         tracing::error!(why, "this node must stop");
-        self.end(why);
+        self.set_exit_reason(why);
     }
 
     /// Ends the node without an error, because it was removed from the cluster.
     pub(crate) fn set_removed(&self, why: String) {
         self.removed.store(true, Ordering::SeqCst);
-        self.end(why);
+        self.set_exit_reason(why);
     }
 
     pub(crate) fn is_removed(&self) -> bool {
         self.removed.load(Ordering::SeqCst)
     }
 
-    fn end(&self, why: String) {
+    fn set_exit_reason(&self, why: String) {
         self.failure.send_if_modified(|failure| {
             let first = failure.is_none();
             failure.get_or_insert(why);
@@ -65,11 +65,11 @@ impl Tasks {
         });
     }
 
-    pub(crate) fn failure(&self) -> watch::Receiver<Option<String>> {
+    pub(crate) fn watch_failure(&self) -> watch::FifoWatchReceiver<Option<String>> {
         self.failure.subscribe()
     }
 
-    fn running(&self) -> MutexGuard<'_, Vec<Task<()>>> {
+    fn lock_running(&self) -> MutexGuard<'_, Vec<Task<()>>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

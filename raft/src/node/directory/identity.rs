@@ -7,8 +7,8 @@
 //! in version 3:                         release major u16 | minor u16
 //! ```
 //!
-//! (in a [`super::record`], boots as in [`crate::transport::boots`], claim as in
-//! [`crate::transport::bootstrap`])
+//! (in a [`super::record_fixture`], boots as in [`crate::transport::boots`], claim as in
+//! [`crate::transport::parse_bootstrap`])
 //!
 //! # Invariants
 //!
@@ -28,223 +28,202 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use rand::{Rng, RngExt};
-use steadfast_codec::types::{Boot, ClusterId, DirectoryId, NodeId, Release};
-use steadfast_codec::{DecodeError, Encode, Format, MILLIS32, Source};
+use steadfast_codec::types::{BootNumber, ClusterId, DirectoryId, NodeId, ReleaseVersion};
+use steadfast_codec::{ByteSource, DecodeError, Encode, FieldFormat, MILLIS32};
 
-use super::record::{Record, RecordError};
-use crate::node::own_release;
-use crate::sys::disk::{Disk, is_passing};
-use crate::transport::boots::Boots;
-use crate::transport::bootstrap::Claim;
-use crate::transport::hello::Member;
+use super::atomic_file::{AtomicFileError, AtomicFileFormat};
+use crate::node::build_release;
+use crate::sys::disk::{Disk, is_transient};
+use crate::transport::boots::BootChain;
+use crate::transport::bootstrap::BootstrapClaim;
+use crate::transport::hello::ClusterMemberId;
 
-const RECORD: Record = Record { name: "identity", magic: *b"stdf-idn", version: 3 };
+const IDENTITY_FILE: AtomicFileFormat = AtomicFileFormat { name: "identity", magic: *b"stdf-idn", version: 3 };
 /// The version of a directory that the first release can read.
 const FIRST_VERSION: u16 = 2;
-const ADVICE: &str =
-    "do not repair it: start a new node on an empty directory and replace this one";
+const DAMAGE_ADVICE: &str = "do not repair it: start a new node on an empty directory and replace this one";
 
-/// What a data directory turned out to be.
 #[derive(Debug)]
-pub enum Opened {
-    /// It is new: call [`Identity::first`], then [`Identity::publish`] once the log exists.
-    First,
-    /// It has one: call [`Identity::start`] before anything else.
-    Again(Box<Identity>),
+pub(crate) enum IdentityOnDisk {
+    /// Call [`DirectoryIdentity::generate`], then [`DirectoryIdentity::persist_new`] once the log exists.
+    New,
+    /// Call [`DirectoryIdentity::record_boot`] before anything else.
+    Existing(Box<DirectoryIdentity>),
 }
 
-/// The identity of a data directory.
 #[derive(Clone, Debug)]
-pub struct Identity {
+pub(crate) struct DirectoryIdentity {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    known: Known,
+    contents: IdentityFileContents,
 }
 
-/// What the file says.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Known {
+struct IdentityFileContents {
     directory: DirectoryId,
-    boots: Boots,
+    boots: BootChain,
     lease: Duration,
-    claim: Option<Claim>,
+    claim: Option<BootstrapClaim>,
     /// The first release that can read all of the directory.
-    needs: Release,
+    required_release: ReleaseVersion,
 }
 
-/// What became of a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Claimed {
+pub(crate) enum ClaimOutcome {
     /// It was taken, and is durable.
-    Now,
-    /// The same was taken before.
-    Before,
+    New,
+    AlreadyHeld,
 }
 
 /// Why a claim was not taken, or not released.
 #[derive(Debug, thiserror::Error)]
-pub enum ClaimError {
-    /// The node is another's.
+pub(crate) enum DirectoryClaimError {
     #[error(
         "this node is already {node} of cluster {cluster}; to use it elsewhere, stop it and start \
          it on an empty directory"
     )]
-    Taken {
-        /// Which node it is.
-        node: NodeId,
-        /// In which cluster.
-        cluster: ClusterId,
-    },
-    /// The disk has no room for it now. Nothing was changed.
+    AlreadyClaimed { node: NodeId, cluster: ClusterId },
+    /// Nothing was changed.
     #[error(
         "the identity cannot be written now: {0}; nothing was changed; free disk space and try \
          again"
     )]
-    NoRoom(io::Error),
+    DiskFull(io::Error),
     /// The disk failed. Either may be on it, so the node must stop.
     #[error("the identity could not be written: {0}; check the disk and start the node again")]
     Io(io::Error),
 }
 
-impl From<io::Error> for ClaimError {
+impl From<io::Error> for DirectoryClaimError {
     fn from(error: io::Error) -> Self {
-        if is_passing(&error) { Self::NoRoom(error) } else { Self::Io(error) }
+        if is_transient(&error) { Self::DiskFull(error) } else { Self::Io(error) }
     }
 }
 
-/// Reads the identity of the directory at `path`.
-pub fn open(disk: Arc<dyn Disk>, path: PathBuf) -> Result<Opened, RecordError> {
-    let read = RECORD.read_since(FIRST_VERSION, &*disk, &path, ADVICE)?;
-    let Some((version, body)) = read else { return Ok(Opened::First) };
-    let (file, build) = (path.join(RECORD.name), own_release());
-    match Known::decode(version, body) {
-        Ok(Known { needs: needed, .. }) if build < needed => {
-            Err(RecordError::Release { path: file, needed, build })
+pub(crate) fn read_identity(disk: Arc<dyn Disk>, path: PathBuf) -> Result<IdentityOnDisk, AtomicFileError> {
+    let read = IDENTITY_FILE.read_versioned(FIRST_VERSION, &*disk, &path, DAMAGE_ADVICE)?;
+    let Some((version, body)) = read else { return Ok(IdentityOnDisk::New) };
+    let (file, build) = (path.join(IDENTITY_FILE.name), build_release());
+    match IdentityFileContents::decode(version, body) {
+        Ok(IdentityFileContents { required_release: needed, .. }) if build < needed => {
+            Err(AtomicFileError::NewerRelease { path: file, needed, build })
         }
-        Ok(known) => Ok(Opened::Again(Box::new(Identity { disk, path, known }))),
-        Err(malformed) => Err(RecordError::Damaged { path: file, malformed, advice: ADVICE }),
+        Ok(contents) => Ok(IdentityOnDisk::Existing(Box::new(DirectoryIdentity { disk, path, contents }))),
+        Err(malformed) => Err(AtomicFileError::Damaged { path: file, malformed, advice: DAMAGE_ADVICE }),
     }
 }
 
-impl Identity {
+impl DirectoryIdentity {
     /// Generates the identity of a new directory that grants leases of `lease`, in memory.
-    pub fn first(
-        disk: Arc<dyn Disk>,
-        path: PathBuf,
-        lease: Duration,
-        random: &mut impl Rng,
-    ) -> Self {
+    pub(crate) fn generate(disk: Arc<dyn Disk>, path: PathBuf, lease: Duration, random: &mut impl Rng) -> Self {
         let directory = DirectoryId(random.random());
-        let boots = Boots::first(directory, random.random());
-        let known = Known { directory, boots, lease, claim: None, needs: Release::FIRST };
-        Self { disk, path, known }
+        let boots = BootChain::with_first_boot(directory, random.random());
+        let contents =
+            IdentityFileContents { directory, boots, lease, claim: None, required_release: ReleaseVersion::FIRST };
+        Self { disk, path, contents }
     }
 
     /// Makes a new identity durable: the last step of a directory's creation.
-    pub fn publish(&self) -> io::Result<()> {
-        self.write(&self.known)
+    pub(crate) fn persist_new(&self) -> io::Result<()> {
+        self.write_file(&self.contents)
     }
 
     /// Records a start that grants leases of `lease`. Nothing may be written under its boot before.
-    pub fn start(&mut self, lease: Duration, random: &mut impl Rng) -> io::Result<()> {
-        let mut known = self.known.clone();
-        known.boots.add(random.random());
+    pub(crate) fn record_boot(&mut self, lease: Duration, random: &mut impl Rng) -> io::Result<()> {
+        let mut known = self.contents.clone();
+        known.boots.add_boot(random.random());
         known.lease = known.lease.max(lease);
-        self.replace(known)
+        self.persist_and_replace(known)
     }
 
     /// Returns the longest lease that this or an earlier start may have granted.
-    pub fn lease(&self) -> Duration {
-        self.known.lease
+    pub(crate) fn longest_lease(&self) -> Duration {
+        self.contents.lease
     }
 
-    /// Lowers the recorded lease. Call it once [`Identity::lease`] has passed since this start.
-    pub fn forget_longer_leases(&mut self, lease: Duration) -> io::Result<()> {
-        if self.known.lease <= lease {
+    /// Lowers the recorded lease. Call it once [`DirectoryIdentity::longest_lease`] has passed since this start.
+    pub(crate) fn forget_longer_leases(&mut self, lease: Duration) -> io::Result<()> {
+        if self.contents.lease <= lease {
             return Ok(());
         }
-        self.replace(Known { lease, ..self.known.clone() })
+        self.persist_and_replace(IdentityFileContents { lease, ..self.contents.clone() })
     }
 
     /// Takes the claim, durably, if the node is free. Idempotent.
-    pub fn claim(&mut self, claim: &Claim) -> Result<Claimed, ClaimError> {
-        match &self.known.claim {
-            Some(held) if held == claim || held.is_joined_by(claim) => Ok(Claimed::Before),
-            Some(held) => Err(taken(held)),
+    pub(crate) fn accept_claim(&mut self, claim: &BootstrapClaim) -> Result<ClaimOutcome, DirectoryClaimError> {
+        match &self.contents.claim {
+            Some(held) if held == claim || held.is_same_join(claim) => Ok(ClaimOutcome::AlreadyHeld),
+            Some(held) => Err(already_claimed_error(held)),
             None => {
                 // The cluster may use all of this release by now.
-                let (claim, needs) = (Some(claim.clone()), own_release());
-                self.replace(Known { claim, needs, ..self.known.clone() })?;
-                Ok(Claimed::Now)
+                let (claim, required_release) = (Some(claim.clone()), build_release());
+                self.persist_and_replace(IdentityFileContents { claim, required_release, ..self.contents.clone() })?;
+                Ok(ClaimOutcome::New)
             }
         }
     }
 
     /// Forgets a claim of `cluster`, durably. The caller makes sure that no Raft state exists.
-    pub fn release(&mut self, cluster: ClusterId) -> Result<(), ClaimError> {
-        match &self.known.claim {
+    pub(crate) fn release_claim(&mut self, cluster: ClusterId) -> Result<(), DirectoryClaimError> {
+        match &self.contents.claim {
             None => Ok(()),
-            Some(held) if held.cluster != cluster => Err(taken(held)),
+            Some(held) if held.cluster != cluster => Err(already_claimed_error(held)),
             Some(_) => {
-                let known = Known { claim: None, ..self.known.clone() };
-                Ok(self.replace(known)?)
+                let known = IdentityFileContents { claim: None, ..self.contents.clone() };
+                Ok(self.persist_and_replace(known)?)
             }
         }
     }
 
     /// Notes, durably, that no release before `needed` can read what the directory will hold.
-    pub fn need(&mut self, needed: Release) -> io::Result<()> {
-        if needed <= self.known.needs {
+    pub(crate) fn require_release(&mut self, needed: ReleaseVersion) -> io::Result<()> {
+        if needed <= self.contents.required_release {
             return Ok(());
         }
-        self.replace(Known { needs: needed, ..self.known.clone() })
+        self.persist_and_replace(IdentityFileContents { required_release: needed, ..self.contents.clone() })
     }
 
-    /// Returns the directory's id.
-    pub fn directory(&self) -> DirectoryId {
-        self.known.directory
+    pub(crate) fn directory_id(&self) -> DirectoryId {
+        self.contents.directory
     }
 
-    /// Returns the number of this start.
-    pub fn boot(&self) -> Boot {
-        self.known.boots.last().boot
+    pub(crate) fn current_boot(&self) -> BootNumber {
+        self.contents.boots.last_boot().boot
     }
 
-    /// Returns the starts of this directory.
-    pub fn boots(&self) -> &Boots {
-        &self.known.boots
+    pub(crate) fn boots(&self) -> &BootChain {
+        &self.contents.boots
     }
 
-    /// Returns the claim that was taken, if there was one.
-    pub fn claimed(&self) -> Option<&Claim> {
-        self.known.claim.as_ref()
+    pub(crate) fn current_claim(&self) -> Option<&BootstrapClaim> {
+        self.contents.claim.as_ref()
     }
 
-    /// Returns the node's place in a cluster, if it has one.
-    pub fn member(&self) -> Option<Member> {
-        let claim = self.known.claim.as_ref()?;
-        Some(Member { cluster: claim.cluster, node: claim.node })
+    /// Returns the cluster and node id, if any.
+    pub(crate) fn member(&self) -> Option<ClusterMemberId> {
+        let claim = self.contents.claim.as_ref()?;
+        Some(ClusterMemberId { cluster: claim.cluster, node: claim.node })
     }
 
-    fn replace(&mut self, known: Known) -> io::Result<()> {
-        self.write(&known)?;
-        self.known = known;
+    fn persist_and_replace(&mut self, known: IdentityFileContents) -> io::Result<()> {
+        self.write_file(&known)?;
+        self.contents = known;
         Ok(())
     }
 
-    fn write(&self, known: &Known) -> io::Result<()> {
-        let record = Record { version: known.version(), ..RECORD };
+    fn write_file(&self, known: &IdentityFileContents) -> io::Result<()> {
+        let record = AtomicFileFormat { version: known.format_version(), ..IDENTITY_FILE };
         record.replace(&*self.disk, &self.path, &known.encode())
     }
 }
 
-fn taken(held: &Claim) -> ClaimError {
-    ClaimError::Taken { node: held.node, cluster: held.cluster }
+fn already_claimed_error(held: &BootstrapClaim) -> DirectoryClaimError {
+    DirectoryClaimError::AlreadyClaimed { node: held.node, cluster: held.cluster }
 }
 
-impl Known {
-    fn version(&self) -> u16 {
-        if self.needs == Release::FIRST { FIRST_VERSION } else { RECORD.version }
+impl IdentityFileContents {
+    fn format_version(&self) -> u16 {
+        if self.required_release == ReleaseVersion::FIRST { FIRST_VERSION } else { IDENTITY_FILE.version }
     }
 
     fn encode(&self) -> Bytes {
@@ -252,8 +231,8 @@ impl Known {
         (self.directory, &self.boots).put(&mut body);
         MILLIS32.put(&self.lease, &mut body);
         self.claim.put(&mut body);
-        if FIRST_VERSION < self.version() {
-            self.needs.put(&mut body);
+        if FIRST_VERSION < self.format_version() {
+            self.required_release.put(&mut body);
         }
         body.freeze()
     }
@@ -261,9 +240,9 @@ impl Known {
     fn decode(version: u16, mut body: Bytes) -> Result<Self, DecodeError> {
         let (directory, boots) = body.read()?;
         let (lease, claim) = (MILLIS32.get(&mut body)?, body.read()?);
-        let needs = if version == FIRST_VERSION { Release::FIRST } else { body.read()? };
-        body.end()?;
-        Ok(Self { directory, boots, lease, claim, needs })
+        let required_release = if version == FIRST_VERSION { ReleaseVersion::FIRST } else { body.read()? };
+        body.expect_end()?;
+        Ok(Self { directory, boots, lease, claim, required_release })
     }
 }
 
@@ -276,167 +255,167 @@ mod tests {
 
     use super::*;
     use crate::sys::disk::SimDisk;
-    use crate::sys::net::Address;
-    use crate::transport::boots::{Found, Start};
+    use crate::sys::net::PeerAddress;
+    use crate::transport::boots::{BootLookup, BootRecord};
 
     const DIRECTORY: &str = "/data";
     const LEASE: Duration = Duration::from_millis(600);
 
-    fn directory() -> PathBuf {
+    fn test_dir() -> PathBuf {
         PathBuf::from(DIRECTORY)
     }
 
-    fn disk(seed: u64) -> Arc<SimDisk> {
+    fn sim_disk(seed: u64) -> Arc<SimDisk> {
         let disk = SimDisk::new(seed);
         disk.create_dir_all(Path::new(DIRECTORY)).unwrap();
         disk.sync_dir(Path::new("/")).unwrap();
         Arc::new(disk)
     }
 
-    fn first(disk: &Arc<SimDisk>, seed: u64) -> Identity {
-        assert!(matches!(open_at(disk), Ok(Opened::First)));
+    fn create_identity(disk: &Arc<SimDisk>, seed: u64) -> DirectoryIdentity {
+        assert!(matches!(read_from_disk(disk), Ok(IdentityOnDisk::New)));
         let random = &mut StdRng::seed_from_u64(seed);
-        let identity = Identity::first(Arc::<SimDisk>::clone(disk), directory(), LEASE, random);
-        identity.publish().unwrap();
+        let identity = DirectoryIdentity::generate(Arc::<SimDisk>::clone(disk), test_dir(), LEASE, random);
+        identity.persist_new().unwrap();
         identity
     }
 
-    fn open_at(disk: &Arc<SimDisk>) -> Result<Opened, RecordError> {
-        open(Arc::<SimDisk>::clone(disk), directory())
+    fn read_from_disk(disk: &Arc<SimDisk>) -> Result<IdentityOnDisk, AtomicFileError> {
+        read_identity(Arc::<SimDisk>::clone(disk), test_dir())
     }
 
     #[track_caller]
-    fn again(disk: &Arc<SimDisk>) -> Identity {
-        match open_at(disk).unwrap() {
-            Opened::First => panic!("there is an identity"),
-            Opened::Again(identity) => *identity,
+    fn reopen_identity(disk: &Arc<SimDisk>) -> DirectoryIdentity {
+        match read_from_disk(disk).unwrap() {
+            IdentityOnDisk::New => panic!("there is an identity"),
+            IdentityOnDisk::Existing(identity) => *identity,
         }
     }
 
-    fn claim(cluster: u128, node: u32) -> Claim {
-        let nodes = vec![(NodeId(1), Address("a:1".into())), (NodeId(2), Address("b:1".into()))];
-        Claim { cluster: ClusterId(cluster), node: NodeId(node), nodes, shards: 6, replicas: 3 }
+    fn test_claim(cluster: u128, node: u32) -> BootstrapClaim {
+        let nodes = vec![(NodeId(1), PeerAddress("a:1".into())), (NodeId(2), PeerAddress("b:1".into()))];
+        BootstrapClaim { cluster: ClusterId(cluster), node: NodeId(node), nodes, shards: 6, replicas: 3 }
     }
 
     #[test]
     fn each_start_adds_a_boot_with_a_nonce_of_its_own() {
-        let disk = disk(1);
-        let identity = first(&disk, 1);
-        assert_eq!(identity.boot(), Boot(1));
-        let start = identity.boots().last();
-        let mut identity = again(&disk);
-        identity.start(LEASE, &mut StdRng::seed_from_u64(2)).unwrap();
-        assert_eq!(identity.boot(), Boot(2));
+        let disk = sim_disk(1);
+        let identity = create_identity(&disk, 1);
+        assert_eq!(identity.current_boot(), BootNumber(1));
+        let start = identity.boots().last_boot();
+        let mut identity = reopen_identity(&disk);
+        identity.record_boot(LEASE, &mut StdRng::seed_from_u64(2)).unwrap();
+        assert_eq!(identity.current_boot(), BootNumber(2));
         disk.power_cut();
-        let identity = again(&disk);
-        assert_eq!(identity.boot(), Boot(2));
-        assert_eq!(identity.boots().find(start), Found::Same);
+        let identity = reopen_identity(&disk);
+        assert_eq!(identity.current_boot(), BootNumber(2));
+        assert_eq!(identity.boots().find_boot(start), BootLookup::Same);
         assert_eq!(
-            identity.boots().find(Start { nonce: 0, ..identity.boots().last() }),
-            Found::Other
+            identity.boots().find_boot(BootRecord { nonce: 0, ..identity.boots().last_boot() }),
+            BootLookup::OtherNonce
         );
     }
 
     #[test]
-    fn the_longest_lease_is_kept_until_it_is_over() {
-        let disk = disk(7);
-        first(&disk, 1);
+    fn longest_lease_is_remembered_until_it_expires() {
+        let disk = sim_disk(7);
+        create_identity(&disk, 1);
         let start = |lease| {
-            let mut identity = again(&disk);
-            identity.start(lease, &mut StdRng::seed_from_u64(2)).unwrap();
+            let mut identity = reopen_identity(&disk);
+            identity.record_boot(lease, &mut StdRng::seed_from_u64(2)).unwrap();
             disk.power_cut();
             identity
         };
-        assert_eq!(start(LEASE / 2).lease(), LEASE);
-        assert_eq!(start(LEASE / 3).lease(), LEASE, "the first may not be over yet");
+        assert_eq!(start(LEASE / 2).longest_lease(), LEASE);
+        assert_eq!(start(LEASE / 3).longest_lease(), LEASE, "the first may not be over yet");
         start(LEASE / 3).forget_longer_leases(LEASE / 3).unwrap();
-        assert_eq!(start(LEASE / 3).lease(), LEASE / 3);
-        assert_eq!(start(LEASE * 2).lease(), LEASE * 2);
+        assert_eq!(start(LEASE / 3).longest_lease(), LEASE / 3);
+        assert_eq!(start(LEASE * 2).longest_lease(), LEASE * 2);
     }
 
     #[test]
-    fn one_claim_is_taken_and_kept() {
-        let disk = disk(2);
-        let mut identity = first(&disk, 1);
+    fn only_one_claim_is_accepted_and_it_persists() {
+        let disk = sim_disk(2);
+        let mut identity = create_identity(&disk, 1);
         assert_eq!(identity.member(), None);
-        assert_eq!(identity.claim(&claim(7, 2)).unwrap(), Claimed::Now);
+        assert_eq!(identity.accept_claim(&test_claim(7, 2)).unwrap(), ClaimOutcome::New);
         disk.power_cut();
-        let mut identity = again(&disk);
-        assert_eq!(identity.claim(&claim(7, 2)).unwrap(), Claimed::Before);
-        for other in [claim(8, 2), claim(7, 1), Claim { nodes: Vec::new(), ..claim(7, 2) }] {
-            let error = identity.claim(&other).unwrap_err();
-            assert!(matches!(error, ClaimError::Taken { .. }), "{error}");
+        let mut identity = reopen_identity(&disk);
+        assert_eq!(identity.accept_claim(&test_claim(7, 2)).unwrap(), ClaimOutcome::AlreadyHeld);
+        for other in [test_claim(8, 2), test_claim(7, 1), BootstrapClaim { nodes: Vec::new(), ..test_claim(7, 2) }] {
+            let error = identity.accept_claim(&other).unwrap_err();
+            assert!(matches!(error, DirectoryClaimError::AlreadyClaimed { .. }), "{error}");
         }
-        let member = Member { cluster: ClusterId(7), node: NodeId(2) };
+        let member = ClusterMemberId { cluster: ClusterId(7), node: NodeId(2) };
         assert_eq!(identity.member(), Some(member));
-        assert_eq!(identity.claimed(), Some(&claim(7, 2)));
+        assert_eq!(identity.current_claim(), Some(&test_claim(7, 2)));
     }
 
     #[test]
-    fn a_node_that_joins_may_be_told_other_peers_each_time() {
-        let disk = disk(1);
-        let mut identity = first(&disk, 1);
-        let joins = Claim { shards: 0, replicas: 0, ..claim(7, 4) };
-        let later = Claim { nodes: joins.nodes[..1].to_vec(), ..joins.clone() };
-        assert_eq!(identity.claim(&joins).unwrap(), Claimed::Now);
-        assert_eq!(identity.claim(&later).unwrap(), Claimed::Before);
-        assert!(identity.claim(&Claim { node: NodeId(5), ..joins }).is_err());
-        assert!(identity.claim(&claim(7, 4)).is_err(), "nobody is founded with it");
+    fn repeated_join_claim_may_list_different_peers() {
+        let disk = sim_disk(1);
+        let mut identity = create_identity(&disk, 1);
+        let joins = BootstrapClaim { shards: 0, replicas: 0, ..test_claim(7, 4) };
+        let later = BootstrapClaim { nodes: joins.nodes[..1].to_vec(), ..joins.clone() };
+        assert_eq!(identity.accept_claim(&joins).unwrap(), ClaimOutcome::New);
+        assert_eq!(identity.accept_claim(&later).unwrap(), ClaimOutcome::AlreadyHeld);
+        assert!(identity.accept_claim(&BootstrapClaim { node: NodeId(5), ..joins }).is_err());
+        assert!(identity.accept_claim(&test_claim(7, 4)).is_err(), "nobody is founded with it");
     }
 
     #[test]
-    fn a_claim_is_released_by_its_own_cluster_alone() {
-        let disk = disk(3);
-        let mut identity = first(&disk, 1);
-        identity.release(ClusterId(7)).unwrap();
-        identity.claim(&claim(7, 2)).unwrap();
-        assert!(matches!(identity.release(ClusterId(8)), Err(ClaimError::Taken { .. })));
+    fn only_the_claiming_cluster_can_release_a_claim() {
+        let disk = sim_disk(3);
+        let mut identity = create_identity(&disk, 1);
+        identity.release_claim(ClusterId(7)).unwrap();
+        identity.accept_claim(&test_claim(7, 2)).unwrap();
+        assert!(matches!(identity.release_claim(ClusterId(8)), Err(DirectoryClaimError::AlreadyClaimed { .. })));
         assert!(identity.member().is_some());
-        identity.release(ClusterId(7)).unwrap();
+        identity.release_claim(ClusterId(7)).unwrap();
         disk.power_cut();
-        let mut identity = again(&disk);
+        let mut identity = reopen_identity(&disk);
         assert_eq!(identity.member(), None);
-        assert_eq!(identity.claim(&claim(8, 1)).unwrap(), Claimed::Now);
+        assert_eq!(identity.accept_claim(&test_claim(8, 1)).unwrap(), ClaimOutcome::New);
     }
 
     #[test]
-    fn a_crash_leaves_the_old_or_the_new() {
+    fn crash_leaves_the_old_or_the_new_identity() {
         for seed in 0..200 {
-            let disk = disk(seed);
-            let before = first(&disk, 1);
-            let mut identity = again(&disk);
+            let disk = sim_disk(seed);
+            let before = create_identity(&disk, 1);
+            let mut identity = reopen_identity(&disk);
             disk.die_after(1 + seed % 8);
-            let done = identity.claim(&claim(7, 2)).is_ok();
+            let done = identity.accept_claim(&test_claim(7, 2)).is_ok();
             disk.power_cut();
-            let after = again(&disk);
-            assert_eq!(after.directory(), before.directory(), "seed {seed}");
-            assert!(!done || after.claimed().is_some(), "seed {seed}");
+            let after = reopen_identity(&disk);
+            assert_eq!(after.directory_id(), before.directory_id(), "seed {seed}");
+            assert!(!done || after.current_claim().is_some(), "seed {seed}");
             // Whatever was left half way is no obstacle.
-            after.publish().unwrap();
+            after.persist_new().unwrap();
         }
     }
 
     #[test]
-    fn nothing_is_believed_that_was_not_written() {
-        let disk = disk(4);
-        let mut identity = first(&disk, 1);
+    fn claim_is_not_held_if_its_sync_fails() {
+        let disk = sim_disk(4);
+        let mut identity = create_identity(&disk, 1);
         disk.fail_next_sync();
-        assert!(matches!(identity.claim(&claim(7, 2)), Err(ClaimError::Io(_))));
+        assert!(matches!(identity.accept_claim(&test_claim(7, 2)), Err(DirectoryClaimError::Io(_))));
         assert_eq!(identity.member(), None);
     }
 
     #[test]
-    fn the_file_has_these_bytes() {
-        let disk = disk(5);
-        let known = Known {
+    fn identity_file_matches_golden_bytes() {
+        let disk = sim_disk(5);
+        let known = IdentityFileContents {
             directory: DirectoryId(1),
-            boots: Boots::first(DirectoryId(1), 0xaa),
+            boots: BootChain::with_first_boot(DirectoryId(1), 0xaa),
             lease: LEASE,
-            claim: Some(Claim { nodes: vec![(NodeId(2), Address("b:1".into()))], ..claim(7, 2) }),
-            needs: Release::FIRST,
+            claim: Some(BootstrapClaim { nodes: vec![(NodeId(2), PeerAddress("b:1".into()))], ..test_claim(7, 2) }),
+            required_release: ReleaseVersion::FIRST,
         };
-        let mut identity = first(&disk, 1);
-        identity.replace(known.clone()).unwrap();
+        let mut identity = create_identity(&disk, 1);
+        identity.persist_and_replace(known.clone()).unwrap();
         let expected = [
             "737464662d69646e",                 // magic
             "0002",                             // version
@@ -456,19 +435,21 @@ mod tests {
             "00000003", // replicas of each
             "64d9970b", // crc
         ];
-        assert_eq!(bytes(&disk), expected.concat());
-        assert_eq!(again(&disk).known, known);
-        identity.need(Release::V0_2).unwrap();
+        assert_eq!(file_bytes_hex(&disk), expected.concat());
+        assert_eq!(reopen_identity(&disk).contents, known);
+        identity.require_release(ReleaseVersion::V0_2).unwrap();
         let mut later = expected;
         (later[1], later[2]) = ("0003", "00000062");
         (*later.last_mut().unwrap()) = "00000002"; // the release that reads all
-        assert!(bytes(&disk).starts_with(&later.concat()), "{}", bytes(&disk));
-        assert_eq!(again(&disk).known, Known { needs: Release::V0_2, ..known });
+        assert!(file_bytes_hex(&disk).starts_with(&later.concat()), "{}", file_bytes_hex(&disk));
+        assert_eq!(
+            reopen_identity(&disk).contents,
+            IdentityFileContents { required_release: ReleaseVersion::V0_2, ..known }
+        );
     }
 
-    /// Returns the bytes of the file.
-    fn bytes(disk: &SimDisk) -> String {
-        let file = disk.open(&directory().join("identity")).unwrap();
+    fn file_bytes_hex(disk: &SimDisk) -> String {
+        let file = disk.open(&test_dir().join("identity")).unwrap();
         let mut bytes = vec![0; usize::try_from(file.len_bytes().unwrap()).unwrap()];
         file.read_at(&mut bytes, 0).unwrap();
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -476,56 +457,53 @@ mod tests {
 
     #[test]
     fn a_directory_that_a_later_release_has_used_is_refused() {
-        let disk = disk(9);
-        let mut identity = first(&disk, 1);
-        assert_eq!(identity.known.version(), FIRST_VERSION, "the first release can still read it");
-        identity.claim(&claim(7, 2)).unwrap();
-        assert_eq!(again(&disk).known.needs, own_release());
-        identity.need(Release::FIRST).unwrap();
-        assert_eq!(again(&disk).known.needs, own_release(), "what is there stays");
-        let next = Release { major: u16::MAX, minor: 1 };
-        identity.need(next).unwrap();
-        let error = open_at(&disk).unwrap_err();
-        assert!(
-            matches!(error, RecordError::Release { needed, .. } if needed == next),
-            "{error:?}"
-        );
+        let disk = sim_disk(9);
+        let mut identity = create_identity(&disk, 1);
+        assert_eq!(identity.contents.format_version(), FIRST_VERSION, "the first release can still read it");
+        identity.accept_claim(&test_claim(7, 2)).unwrap();
+        assert_eq!(reopen_identity(&disk).contents.required_release, build_release());
+        identity.require_release(ReleaseVersion::FIRST).unwrap();
+        assert_eq!(reopen_identity(&disk).contents.required_release, build_release(), "what is there stays");
+        let next = ReleaseVersion { major: u16::MAX, minor: 1 };
+        identity.require_release(next).unwrap();
+        let error = read_from_disk(&disk).unwrap_err();
+        assert!(matches!(error, AtomicFileError::NewerRelease { needed, .. } if needed == next), "{error:?}");
         let text = error.to_string();
         assert!(text.contains("nothing was changed; upgrade to release 65535.1"), "{text}");
     }
 
     #[test]
-    fn a_damaged_file_is_refused_and_says_what_to_do() {
-        let pristine = disk(6);
-        first(&pristine, 1);
-        let path = directory().join("identity");
+    fn damaged_identity_file_is_refused_with_advice() {
+        let pristine = sim_disk(6);
+        create_identity(&pristine, 1);
+        let path = test_dir().join("identity");
         let len = pristine.open(&path).unwrap().len_bytes().unwrap();
         for offset in 0..len {
-            let disk = disk(6);
-            first(&disk, 1);
+            let disk = sim_disk(6);
+            create_identity(&disk, 1);
             disk.flip_bit(&path, offset).unwrap();
-            let error = open_at(&disk).unwrap_err();
-            assert!(matches!(error, RecordError::Damaged { .. }), "{offset}: {error}");
+            let error = read_from_disk(&disk).unwrap_err();
+            assert!(matches!(error, AtomicFileError::Damaged { .. }), "{offset}: {error}");
             assert!(error.to_string().contains("replace this one"), "{error}");
         }
         for shorter in 0..len {
-            let disk = disk(6);
-            first(&disk, 1);
+            let disk = sim_disk(6);
+            create_identity(&disk, 1);
             disk.truncate(&path, shorter).unwrap();
-            assert!(matches!(open_at(&disk), Err(RecordError::Damaged { .. })), "{shorter}");
+            assert!(matches!(read_from_disk(&disk), Err(AtomicFileError::Damaged { .. })), "{shorter}");
         }
     }
 
     #[test]
-    fn a_file_of_another_build_is_not_called_damaged() {
-        for (version, words) in [(1, "an earlier build"), (RECORD.version + 1, "a later build")] {
-            let disk = disk(8);
-            let identity = first(&disk, 1);
-            let record = Record { version, ..RECORD };
-            record.replace(&*disk, &directory(), &identity.known.encode()).unwrap();
-            let error = open_at(&disk).unwrap_err();
+    fn file_of_another_version_is_not_reported_as_damaged() {
+        for (version, words) in [(1, "an earlier build"), (IDENTITY_FILE.version + 1, "a later build")] {
+            let disk = sim_disk(8);
+            let identity = create_identity(&disk, 1);
+            let record = AtomicFileFormat { version, ..IDENTITY_FILE };
+            record.replace(&*disk, &test_dir(), &identity.contents.encode()).unwrap();
+            let error = read_from_disk(&disk).unwrap_err();
             assert!(
-                matches!(error, RecordError::Older { .. } | RecordError::Newer { .. }),
+                matches!(error, AtomicFileError::OlderVersion { .. } | AtomicFileError::NewerVersion { .. }),
                 "{version}: {error:?}"
             );
             let text = error.to_string();

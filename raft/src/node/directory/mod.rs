@@ -1,4 +1,4 @@
-//! The data directory. [`open`] locks it and returns a [`Directory`], which owns its files.
+//! The data directory. [`open_data_directory`] locks it and returns a [`DataDirectory`], which owns its files.
 //!
 //! ```text
 //!   lock         held while a process uses the directory
@@ -10,8 +10,8 @@
 //! ```
 //!
 //! The first start creates the log before the identity; later ones record their boot in the
-//! identity before they open the log. So a crash leaves the directory either new or complete (D2,
-//! D8). Disk I/O runs off the threads that serve requests, with neither identity nor memory locked.
+//! identity before they open the log. So a crash leaves the directory either new or complete (decision 9,
+//! decision 18). Disk I/O runs off the threads that serve requests, with neither identity nor memory locked.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,66 +20,65 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rand::Rng;
-use steadfast_codec::types::{ClusterId, NodeId, Release, Sequence};
+use steadfast_codec::types::{ClusterId, NodeId, ReleaseVersion, WalSequence};
 
-use self::identity::{ClaimError, Claimed, Identity, Opened};
-use self::peer_memory::PeerMemory;
-use super::{BUILD, NodeConfig, Seams, StartError};
+use self::identity::{ClaimOutcome, DirectoryClaimError, DirectoryIdentity, IdentityOnDisk};
+use self::peer_history::PeerHistory;
+use super::{BUILD_VERSION, NodeConfig, NodeIo, NodeStartError};
 use crate::sys::clock::Clock;
-use crate::sys::disk::{Disk, DiskFile, Space, is_passing};
-use crate::sys::net::Address;
-use crate::transport::bootstrap::Claim;
-use crate::transport::exchange::Exchange;
-use crate::transport::hello::{Member, PeerInfo};
-use crate::transport::refusal::Refusal;
-use crate::wal::{self, Place, Start, Wal, WalConfig, Writer};
+use crate::sys::disk::{Disk, DiskFile, DiskSpace, is_transient};
+use crate::sys::net::PeerAddress;
+use crate::transport::bootstrap::BootstrapClaim;
+use crate::transport::exchange::StatusExchange;
+use crate::transport::hello::{ClusterMemberId, HandshakeInfo};
+use crate::transport::refusal::ConnectionRefusal;
+use crate::wal::{self, Wal, WalConfig, WalLocation, WalOpenMode, WalWriter};
 
+pub(crate) mod atomic_file;
 pub mod identity;
-pub mod peer_memory;
-pub(crate) mod record;
+pub mod peer_history;
 mod reserve;
 pub mod stopped;
 
-/// How often what is remembered of the peers is saved, if it changed.
-const MEMORY_SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// It is saved only if it changed.
+const PEER_HISTORY_SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub(crate) struct Directory {
+pub(crate) struct DataDirectory {
     path: PathBuf,
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
-    peer: Address,
+    peer: PeerAddress,
     http: String,
     zone: String,
-    /// How long this process supports a leader whose message it took.
+    /// The lease this process grants a leader with each accepted message.
     lease: Duration,
-    identity: Mutex<Identity>,
+    identity: Mutex<DirectoryIdentity>,
     /// The node id in `identity`, or 0. Every request reads it, so it is kept outside the lock.
     node: AtomicU32,
-    memory: Mutex<PeerMemory>,
-    /// Serializes file writes.
-    turn: Arc<tokio::sync::Mutex<()>>,
+    peer_history: Mutex<PeerHistory>,
+    write_lock: Arc<tokio::sync::Mutex<()>>,
     /// The last durable sequence of the log as this start found it.
-    recovered: Sequence,
+    recovered: WalSequence,
     wal: Wal,
     _lock: Box<dyn DiskFile>,
 }
 
 /// Opens the directory for this process alone. It waits for the disk, and reads the whole log.
-pub(crate) fn open(
+pub(crate) fn open_data_directory(
     config: &NodeConfig,
-    seams: &Seams,
+    seams: &NodeIo,
     mut random: impl Rng,
-) -> Result<(Directory, Writer), StartError> {
+) -> Result<(DataDirectory, WalWriter), NodeStartError> {
     let path = &config.data;
     let disk = &seams.disk;
-    let lock = lock(&**disk, path)?;
-    let (identity, wal, writer) = identity_and_log(config, disk, &mut random)?;
-    reserve::grow(&**disk, path, reserve::IDENTITY_BYTES)
-        .map_err(|error| unusable(path, "its reserve", &error))?;
-    let memory = PeerMemory::open(&**disk, path).map_err(refused)?;
-    seams.snapshots.clean().map_err(|error| unusable(path, "its snapshots", &error))?;
-    let directory = Directory {
+    let lock = lock_directory(&**disk, path)?;
+    let (identity, wal, writer) = open_identity_and_wal(config, disk, &mut random)?;
+    reserve::grow_reserve(&**disk, path, reserve::IDENTITY_BYTES)
+        .map_err(|error| directory_io_error(path, "its reserve", &error))?;
+    let memory = PeerHistory::open(&**disk, path).map_err(to_start_error)?;
+    seams.snapshots.remove_unpublished().map_err(|error| directory_io_error(path, "its snapshots", &error))?;
+    let directory = DataDirectory {
         path: path.clone(),
         disk: Arc::clone(disk),
         clock: Arc::clone(&seams.clock),
@@ -87,24 +86,24 @@ pub(crate) fn open(
         http: config.http_advertise.clone(),
         zone: config.zone.clone().unwrap_or_default(),
         lease: config.settings.election_max,
-        node: AtomicU32::new(node_id(&identity)),
+        node: AtomicU32::new(node_id_or_zero(&identity)),
         identity: Mutex::new(identity),
-        memory: Mutex::new(memory),
-        turn: Arc::default(),
-        recovered: wal.synced(),
+        peer_history: Mutex::new(memory),
+        write_lock: Arc::default(),
+        recovered: wal.last_synced(),
         wal,
         _lock: lock,
     };
     Ok((directory, writer))
 }
 
-fn lock(disk: &dyn Disk, path: &Path) -> Result<Box<dyn DiskFile>, StartError> {
-    disk.create_dir_all(path).map_err(|error| unusable(path, "it", &error))?;
+fn lock_directory(disk: &dyn Disk, path: &Path) -> Result<Box<dyn DiskFile>, NodeStartError> {
+    disk.create_dir_all(path).map_err(|error| directory_io_error(path, "it", &error))?;
     disk.lock(&path.join("lock")).map_err(|error| {
         if error.kind() != io::ErrorKind::WouldBlock {
-            return unusable(path, "its lock", &error);
+            return directory_io_error(path, "its lock", &error);
         }
-        StartError(format!(
+        NodeStartError(format!(
             "the data directory {} is in use by another process; nothing was changed; stop that \
              process, or use another directory",
             path.display()
@@ -112,11 +111,11 @@ fn lock(disk: &dyn Disk, path: &Path) -> Result<Box<dyn DiskFile>, StartError> {
     })
 }
 
-fn identity_and_log(
+fn open_identity_and_wal(
     config: &NodeConfig,
     disk: &Arc<dyn Disk>,
     random: &mut impl Rng,
-) -> Result<(Identity, Wal, Writer), StartError> {
+) -> Result<(DirectoryIdentity, Wal, WalWriter), NodeStartError> {
     let path = &config.data;
     let log = path.join("log");
     let settings = &config.settings;
@@ -125,48 +124,48 @@ fn identity_and_log(
         segments_max: settings.segments_max,
         memory_bytes_max: settings.log_memory_bytes_max,
     };
-    let open_log = |identity: &Identity, start| {
+    let open_log = |identity: &DirectoryIdentity, start| {
         let (disk, directory) = (Arc::clone(disk), log.clone());
-        let (id, boot) = (identity.directory(), identity.boot());
-        wal::open(&Place { disk, directory, id, boot }, start, wal_config).map_err(refused)
+        let (id, boot) = (identity.directory_id(), identity.current_boot());
+        wal::open_wal(&WalLocation { disk, directory, id, boot }, start, wal_config).map_err(to_start_error)
     };
     let lease = settings.election_max;
-    let unwritten = |error: io::Error| unusable(path, "its identity", &error);
-    let opened = identity::open(Arc::clone(disk), path.clone()).map_err(refused)?;
-    reserve::free(&**disk, path).map_err(|error| unusable(path, "its reserve", &error))?;
+    let unwritten = |error: io::Error| directory_io_error(path, "its identity", &error);
+    let opened = identity::read_identity(Arc::clone(disk), path.clone()).map_err(to_start_error)?;
+    reserve::free_reserve(&**disk, path).map_err(|error| directory_io_error(path, "its reserve", &error))?;
     match opened {
-        Opened::First => {
-            let identity = Identity::first(Arc::clone(disk), path.clone(), lease, random);
-            disk.create_dir_all(&log).map_err(|error| unusable(path, "its log", &error))?;
-            let (wal, writer) = open_log(&identity, Start::First)?;
+        IdentityOnDisk::New => {
+            let identity = DirectoryIdentity::generate(Arc::clone(disk), path.clone(), lease, random);
+            disk.create_dir_all(&log).map_err(|error| directory_io_error(path, "its log", &error))?;
+            let (wal, writer) = open_log(&identity, WalOpenMode::Create)?;
             disk.sync_dir(path).map_err(unwritten)?;
-            disk.sync_dir(&above(path)).map_err(unwritten)?;
-            identity.publish().map_err(unwritten)?;
+            disk.sync_dir(&parent_dir(path)).map_err(unwritten)?;
+            identity.persist_new().map_err(unwritten)?;
             Ok((identity, wal, writer))
         }
-        Opened::Again(mut identity) => {
-            identity.start(lease, random).map_err(unwritten)?;
-            let (wal, writer) = open_log(&identity, Start::Again)?;
+        IdentityOnDisk::Existing(mut identity) => {
+            identity.record_boot(lease, random).map_err(unwritten)?;
+            let (wal, writer) = open_log(&identity, WalOpenMode::Reopen)?;
             Ok((*identity, wal, writer))
         }
     }
 }
 
 /// Returns the parent directory, which must be synced for the data directory's name to last.
-fn above(path: &Path) -> PathBuf {
+fn parent_dir(path: &Path) -> PathBuf {
     match path.parent() {
         Some(parent) if parent != Path::new("") => parent.to_owned(),
         Some(_) | None => PathBuf::from("."),
     }
 }
 
-fn refused(error: impl std::error::Error) -> StartError {
-    StartError(error.to_string())
+fn to_start_error(error: impl std::error::Error) -> NodeStartError {
+    NodeStartError(error.to_string())
 }
 
 /// Describes an I/O error, with advice.
 #[expect(clippy::wildcard_enum_match_arm, reason = "what a system may say has no end")]
-fn unusable(path: &Path, what: &str, error: &io::Error) -> StartError {
+fn directory_io_error(path: &Path, what: &str, error: &io::Error) -> NodeStartError {
     let advice = match error.kind() {
         io::ErrorKind::PermissionDenied => "give this user write permission",
         io::ErrorKind::ReadOnlyFilesystem => "mount the file system writable",
@@ -175,70 +174,70 @@ fn unusable(path: &Path, what: &str, error: &io::Error) -> StartError {
         io::ErrorKind::NotADirectory | io::ErrorKind::AlreadyExists => "choose a directory",
         _ => "check the disk",
     };
-    StartError(format!(
+    NodeStartError(format!(
         "the data directory {} cannot be used, because {what} failed: {error}; {advice} and start \
          again",
         path.display()
     ))
 }
 
-impl Directory {
-    /// Returns the node's place in a cluster, if it has one.
-    pub(crate) fn member(&self) -> Option<Member> {
-        self.identity().member()
+impl DataDirectory {
+    /// Returns the cluster and node id, if any.
+    pub(crate) fn member(&self) -> Option<ClusterMemberId> {
+        self.lock_identity().member()
     }
 
     /// Returns the node's id, or 0 while it belongs to no cluster.
-    pub(crate) fn node(&self) -> NodeId {
+    pub(crate) fn node_id(&self) -> NodeId {
         NodeId(self.node.load(Ordering::Acquire))
     }
 
-    /// Returns the claim that the node holds, if any.
-    pub(crate) fn claimed(&self) -> Option<Claim> {
-        self.identity().claimed().cloned()
+    pub(crate) fn current_claim(&self) -> Option<BootstrapClaim> {
+        self.lock_identity().current_claim().cloned()
     }
 
     /// Takes a claim, durably. Peers remembered under a released claim are forgotten first: their
     /// ids now mean other nodes.
-    pub(crate) async fn claim(self: &Arc<Self>, claim: Claim) -> Result<Claimed, ClaimError> {
-        let claiming = self.write(move |directory| {
-            if directory.claimed().is_none() {
-                directory.memory().forget_all();
-                directory.write_memory()?;
+    pub(crate) async fn accept_claim(
+        self: &Arc<Self>,
+        claim: BootstrapClaim,
+    ) -> Result<ClaimOutcome, DirectoryClaimError> {
+        let claiming = self.run_disk_write(move |directory| {
+            if directory.current_claim().is_none() {
+                directory.lock_peer_history().forget_all();
+                directory.write_peer_history_file()?;
             }
-            directory.change_identity(|identity| identity.claim(&claim))
+            directory.change_identity(|identity| identity.accept_claim(&claim))
         });
         claiming.await
     }
 
     /// Forgets a claim, durably, if no Raft state was made under it.
-    pub(crate) async fn release(self: &Arc<Self>, cluster: ClusterId) -> Result<(), ClaimError> {
-        let releasing = self.write(move |directory| {
-            directory.change_identity(|identity| identity.release(cluster))
-        });
+    pub(crate) async fn release_claim(self: &Arc<Self>, cluster: ClusterId) -> Result<(), DirectoryClaimError> {
+        let releasing =
+            self.run_disk_write(move |directory| directory.change_identity(|identity| identity.release_claim(cluster)));
         releasing.await
     }
 
     /// Notes, durably, that no release before `needed` can read what the directory will hold.
-    pub(crate) async fn need(self: &Arc<Self>, needed: Release) -> io::Result<()> {
-        let noting =
-            move |directory: &Self| directory.change_identity(|identity| identity.need(needed));
-        self.write(noting).await
+    pub(crate) async fn require_release(self: &Arc<Self>, needed: ReleaseVersion) -> io::Result<()> {
+        let noting = move |directory: &Self| directory.change_identity(|identity| identity.require_release(needed));
+        self.run_disk_write(noting).await
     }
 
     /// Returns the longest lease that a leader may hold from this or an earlier start.
-    pub(crate) fn lease(&self) -> Duration {
-        self.identity().lease()
+    pub(crate) fn longest_lease(&self) -> Duration {
+        self.lock_identity().longest_lease()
     }
 
     /// Forgets earlier starts' leases once they have expired. A full disk only delays that.
-    pub(crate) async fn outlive_leases(self: &Arc<Self>) -> io::Result<()> {
-        tokio::time::sleep(self.lease()).await;
-        let forgetting = self.write(|directory| {
+    pub(crate) async fn expire_earlier_leases(self: &Arc<Self>) -> io::Result<()> {
+        tokio::time::sleep(self.longest_lease()).await;
+        let forgetting = self.run_disk_write(|directory| {
             let lease = directory.lease;
             directory.change_identity(|identity| identity.forget_longer_leases(lease))
         });
-        forgetting.await.or_else(unless_passing)
+        forgetting.await.or_else(ignore_transient_error)
     }
 
     pub(crate) fn wal(&self) -> &Wal {
@@ -248,150 +247,149 @@ impl Directory {
     /// Returns whether any replica here has voted or holds any log.
     pub(crate) fn has_raft_state(&self) -> bool {
         let wal = self.wal();
-        wal.groups().into_iter().any(|group| {
-            let state = wal.group(group).state();
+        wal.group_ids().into_iter().any(|group| {
+            let state = wal.group_log(group).state();
             state.vote.is_some() || state.last.is_some()
         })
     }
 
-    /// Returns this node's part of a handshake.
-    pub(crate) fn present(&self) -> PeerInfo {
-        let identity = self.identity();
-        PeerInfo {
+    pub(crate) fn handshake_info(&self) -> HandshakeInfo {
+        let identity = self.lock_identity();
+        HandshakeInfo {
             member: identity.member(),
-            directory: identity.directory(),
+            directory: identity.directory_id(),
             boots: identity.boots().clone(),
             recovered: self.recovered,
-            synced: self.wal.synced(),
+            synced: self.wal.last_synced(),
             lease: self.lease,
             peer: self.peer.clone(),
             http: self.http.clone(),
             zone: self.zone.clone(),
-            build: BUILD.to_owned(),
+            build: BUILD_VERSION.to_owned(),
         }
     }
 
     /// Checks a peer's handshake, and remembers the peer if it passes.
-    pub(crate) fn accept(&self, presented: &PeerInfo) -> Result<(), Refusal> {
-        let mut memory = self.memory();
-        memory.judge(presented)?;
-        memory.learn(presented);
+    pub(crate) fn accept_handshake(&self, presented: &HandshakeInfo) -> Result<(), ConnectionRefusal> {
+        let mut memory = self.lock_peer_history();
+        memory.check_handshake(presented)?;
+        memory.record_handshake(presented);
         Ok(())
     }
 
-    /// Returns the room on the disk, as the log's writer last saw it.
-    pub(crate) fn space(&self) -> Space {
-        let counts = self.wal.counts();
-        Space { free_bytes: counts.disk_free_bytes, total_bytes: counts.disk_total_bytes }
+    /// As the log's writer last saw it.
+    pub(crate) fn disk_space(&self) -> DiskSpace {
+        let counts = self.wal.stats();
+        DiskSpace { free_bytes: counts.disk_free_bytes, total_bytes: counts.disk_total_bytes }
     }
 
-    /// Makes this node's part of an exchange, but for what concerns its disk and its replicas.
-    pub(crate) fn exchange(&self) -> Exchange {
-        let identity = self.identity();
-        Exchange {
-            hash: identity.boots().hash(),
-            start: identity.boots().last(),
-            synced: self.wal.synced(),
+    /// Leaves out the parts about the disk and the replicas.
+    pub(crate) fn build_status_exchange(&self) -> StatusExchange {
+        let identity = self.lock_identity();
+        StatusExchange {
+            hash: identity.boots().chain_hash(),
+            boot: identity.boots().last_boot(),
+            synced: self.wal.last_synced(),
             wall_ms: self.clock.wall_ms(),
-            ..Exchange::default()
+            ..StatusExchange::default()
         }
     }
 
-    /// Remembers a peer's part of an exchange, or says why the peer must not go on.
-    pub(crate) fn hear(&self, node: NodeId, exchange: &Exchange) -> Result<(), Refusal> {
-        self.memory().hear(node, exchange)
+    /// Fails if the peer must not go on.
+    pub(crate) fn record_peer_exchange(
+        &self,
+        node: NodeId,
+        exchange: &StatusExchange,
+    ) -> Result<(), ConnectionRefusal> {
+        self.lock_peer_history().record_exchange(node, exchange)
     }
 
-    /// Remembers that a peer lost what it had answered for.
-    pub(crate) fn condemn(&self, node: NodeId) {
-        self.memory().condemn(node);
+    /// Remembers that a peer lost entries that it had acknowledged.
+    pub(crate) fn mark_peer_lost_data(&self, node: NodeId) {
+        self.lock_peer_history().mark_lost_data(node);
     }
 
-    /// Forgets peers that have left the cluster.
-    pub(crate) fn forget(&self, has_left: impl Fn(NodeId) -> bool) {
-        self.memory().forget(has_left);
+    pub(crate) fn forget_departed_peers(&self, has_left: impl Fn(NodeId) -> bool) {
+        self.lock_peer_history().forget_departed(has_left);
     }
 
-    /// Saves the memory of peers each second, until that fails. A full disk is no failure: the old
-    /// file is intact, and the node must still read, vote and hand over.
-    pub(crate) async fn keep_memory(self: &Arc<Self>) -> io::Error {
+    /// Saves the peer history each second, until that fails. A full disk is no failure: the old file is intact, and the
+    /// node must still read, vote and hand over.
+    pub(crate) async fn run_peer_history_saver(self: &Arc<Self>) -> io::Error {
         loop {
             // Other processes may fill the disk.
-            self.wal.measure();
-            tokio::time::sleep(MEMORY_SAVE_INTERVAL).await;
-            if let Err(error) = self.save_memory().await.or_else(unless_passing) {
+            self.wal.refresh_free_space();
+            tokio::time::sleep(PEER_HISTORY_SAVE_INTERVAL).await;
+            if let Err(error) = self.save_peer_history().await.or_else(ignore_transient_error) {
                 return error;
             }
         }
     }
 
-    /// Saves what changed of the memory. What could not be saved is tried again.
-    pub(crate) async fn save_memory(self: &Arc<Self>) -> io::Result<()> {
-        self.write(Self::write_memory).await
+    /// Saves it if it changed. A failed save is tried again.
+    pub(crate) async fn save_peer_history(self: &Arc<Self>) -> io::Result<()> {
+        self.run_disk_write(Self::write_peer_history_file).await
     }
 
-    fn write_memory(&self) -> io::Result<()> {
-        let Some(bytes) = self.memory().unsaved() else { return Ok(()) };
-        let saved = peer_memory::save(&*self.disk, &self.path, &bytes);
+    fn write_peer_history_file(&self) -> io::Result<()> {
+        let Some(bytes) = self.lock_peer_history().take_unsaved() else { return Ok(()) };
+        let saved = peer_history::write_peers_file(&*self.disk, &self.path, &bytes);
         if saved.is_err() {
-            self.memory().keep_unsaved();
+            self.lock_peer_history().mark_unsaved();
         }
         saved
     }
 
     /// Reserves `bytes` for the next start, or as many as fit. Returns whether all do.
-    pub(crate) async fn reserve(self: &Arc<Self>, bytes: u64) -> io::Result<bool> {
-        self.write(move |directory| reserve::grow(&*directory.disk, &directory.path, bytes)).await
+    pub(crate) async fn reserve_disk_space(self: &Arc<Self>, bytes: u64) -> io::Result<bool> {
+        self.run_disk_write(move |directory| reserve::grow_reserve(&*directory.disk, &directory.path, bytes)).await
     }
 
     /// Runs disk I/O off the runtime, in order, and to completion even if the caller is cancelled.
-    pub(crate) async fn write<T, E, F>(self: &Arc<Self>, work: F) -> Result<T, E>
+    pub(crate) async fn run_disk_write<T, E, F>(self: &Arc<Self>, work: F) -> Result<T, E>
     where
         F: FnOnce(&Self) -> Result<T, E> + Send + 'static,
         T: Send + 'static,
         E: From<io::Error> + Send + 'static,
     {
-        let turn = Arc::clone(&self.turn).lock_owned().await;
+        let turn = Arc::clone(&self.write_lock).lock_owned().await;
         let directory = Arc::clone(self);
         let working = move || {
             let done = work(&directory);
             drop(turn);
             done
         };
-        self.disk.thread().run(working).await
+        self.disk.blocking_thread().run(working).await
     }
 
-    pub(crate) fn place(&self) -> (&dyn Disk, &Path) {
+    pub(crate) fn disk_and_path(&self) -> (&dyn Disk, &Path) {
         (&*self.disk, &self.path)
     }
 
     /// Changes the identity. The change becomes visible once it is durable.
-    fn change_identity<T, E>(
-        &self,
-        change: impl FnOnce(&mut Identity) -> Result<T, E>,
-    ) -> Result<T, E> {
-        let mut identity = self.identity().clone();
+    fn change_identity<T, E>(&self, change: impl FnOnce(&mut DirectoryIdentity) -> Result<T, E>) -> Result<T, E> {
+        let mut identity = self.lock_identity().clone();
         let changed = change(&mut identity)?;
-        let mut current = self.identity();
-        self.node.store(node_id(&identity), Ordering::Release);
+        let mut current = self.lock_identity();
+        self.node.store(node_id_or_zero(&identity), Ordering::Release);
         *current = identity;
         Ok(changed)
     }
 
-    fn identity(&self) -> MutexGuard<'_, Identity> {
+    fn lock_identity(&self) -> MutexGuard<'_, DirectoryIdentity> {
         self.identity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn memory(&self) -> MutexGuard<'_, PeerMemory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_peer_history(&self) -> MutexGuard<'_, PeerHistory> {
+        self.peer_history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn node_id(identity: &Identity) -> u32 {
+fn node_id_or_zero(identity: &DirectoryIdentity) -> u32 {
     identity.member().map_or(0, |member| member.node.0)
 }
 
 /// Ignores a transient error, which has changed nothing on disk.
-fn unless_passing(error: io::Error) -> io::Result<()> {
-    if is_passing(&error) { Ok(()) } else { Err(error) }
+fn ignore_transient_error(error: io::Error) -> io::Result<()> {
+    if is_transient(&error) { Ok(()) } else { Err(error) }
 }

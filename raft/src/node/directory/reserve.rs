@@ -10,31 +10,31 @@
 use std::io;
 use std::path::Path;
 
-use crate::sys::disk::{Disk, is_full, is_passing};
+use crate::sys::disk::{Disk, is_disk_full, is_transient};
 
-const NAME: &str = "reserve";
+const RESERVE_FILE: &str = "reserve";
 /// What stays reserved while the replicas are opened.
 pub(super) const IDENTITY_BYTES: u64 = 256 << 10;
 /// The smallest part that is worth taking: a block.
 const STEP_BYTES_MIN: u64 = 4 << 10;
 
 /// Frees the space that an earlier start kept for this one.
-pub(super) fn free(disk: &dyn Disk, directory: &Path) -> io::Result<()> {
-    match disk.remove_file(&directory.join(NAME)) {
+pub(super) fn free_reserve(disk: &dyn Disk, directory: &Path) -> io::Result<()> {
+    match disk.remove_file(&directory.join(RESERVE_FILE)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         Ok(()) | Err(_) => Ok(()),
     }
 }
 
 /// Grows the reserve to `bytes`, or as far as the disk allows. Returns whether it has that size.
-pub(super) fn grow(disk: &dyn Disk, directory: &Path, bytes: u64) -> io::Result<bool> {
-    match allocate(disk, &directory.join(NAME), bytes) {
-        Err(error) if is_passing(&error) => Ok(false),
+pub(super) fn grow_reserve(disk: &dyn Disk, directory: &Path, bytes: u64) -> io::Result<bool> {
+    match try_allocate(disk, &directory.join(RESERVE_FILE), bytes) {
+        Err(error) if is_transient(&error) => Ok(false),
         grown => grown,
     }
 }
 
-fn allocate(disk: &dyn Disk, path: &Path, bytes: u64) -> io::Result<bool> {
+fn try_allocate(disk: &dyn Disk, path: &Path, bytes: u64) -> io::Result<bool> {
     let file = match disk.open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => disk.create(path)?,
         opened => opened?,
@@ -46,7 +46,7 @@ fn allocate(disk: &dyn Disk, path: &Path, bytes: u64) -> io::Result<bool> {
         let next = bytes.min(kept + step);
         match file.allocate(next) {
             Ok(()) => kept = next,
-            Err(error) if !is_full(&error) => return Err(error),
+            Err(error) if !is_disk_full(&error) => return Err(error),
             Err(_) if step <= STEP_BYTES_MIN => break,
             Err(_) => step /= 2,
         }
@@ -63,15 +63,15 @@ mod tests {
     use crate::sys::disk::SimDisk;
 
     #[test]
-    fn reserve_takes_what_is_left_of_a_full_disk() {
+    fn reserve_takes_the_remaining_space_of_a_full_disk() {
         let (disk, directory) = (SimDisk::new(1), Path::new("/data"));
         disk.create_dir_all(directory).expect("there is room");
-        disk.fill(100 << 10);
-        assert!(!grow(&disk, directory, 1 << 20).expect("a full disk is no error"));
-        let kept = || disk.open(&directory.join(NAME)).and_then(|file| file.len_bytes());
+        disk.set_free_bytes(100 << 10);
+        assert!(!grow_reserve(&disk, directory, 1 << 20).expect("a full disk is no error"));
+        let kept = || disk.open(&directory.join(RESERVE_FILE)).and_then(|file| file.len_bytes());
         assert!(92 << 10 <= kept().expect("it exists"), "{:?}", kept());
-        disk.fill(8 << 20);
-        assert!(grow(&disk, directory, 1 << 20).expect("there is room"));
+        disk.set_free_bytes(8 << 20);
+        assert!(grow_reserve(&disk, directory, 1 << 20).expect("there is room"));
         assert_eq!(kept().expect("it exists"), 1 << 20);
     }
 }

@@ -8,47 +8,46 @@ use std::sync::Arc;
 
 use steadfast_codec::types::{GroupId, LogPosition, ShardId};
 
-use super::identity::{self, Opened};
-use super::{refused, unusable};
-use crate::node::StartError;
-use crate::replica::snapshots::Stored;
-use crate::snapshot::SledSnapshots;
-use crate::sys::disk::{Disk, DiskFile, ProtectedDisk};
-use crate::transport::hello::Member;
-use crate::wal::StoredLog;
+use super::identity::{self, IdentityOnDisk};
+use super::{directory_io_error, to_start_error};
+use crate::node::NodeStartError;
+use crate::replica::snapshots::OfflineReplica;
+use crate::snapshot::SledSnapshotStore;
+use crate::sys::disk::{Disk, DiskFile, WriteProtectedDisk};
+use crate::transport::hello::ClusterMemberId;
+use crate::wal::ReadOnlyWal;
 
-/// The data directory of a node that does not run.
 #[derive(Debug)]
-pub struct StoppedNode {
+pub struct OfflineDataDirectory {
     path: PathBuf,
-    member: Member,
-    log: StoredLog,
-    snapshots: SledSnapshots,
+    member: ClusterMemberId,
+    log: ReadOnlyWal,
+    snapshots: SledSnapshotStore,
     /// Keeps the node from starting meanwhile. A copy may lack the file.
     _lock: Option<Box<dyn DiskFile>>,
 }
 
-impl StoppedNode {
+impl OfflineDataDirectory {
     /// Opens the directory of a node. Snapshots are copied to `scratch` while they are read.
-    pub fn open(path: &Path, scratch: &Path) -> Result<Self, StartError> {
-        let disk: Arc<dyn Disk> = Arc::new(ProtectedDisk::new(path));
+    pub fn open(path: &Path, scratch: &Path) -> Result<Self, NodeStartError> {
+        let disk: Arc<dyn Disk> = Arc::new(WriteProtectedDisk::new(path));
         let lock = match disk.lock(&path.join("lock")) {
             Ok(lock) => Some(lock),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                return Err(StartError(format!(
+                return Err(NodeStartError(format!(
                     "a node is running on {}; stop it first, or export online: steadfast export \
                      without --data",
                     path.display()
                 )));
             }
-            Err(error) => return Err(unusable(path, "its lock", &error)),
+            Err(error) => return Err(directory_io_error(path, "its lock", &error)),
         };
-        let identity = match identity::open(Arc::clone(&disk), path.to_owned()).map_err(refused)? {
-            Opened::Again(identity) => identity,
-            Opened::First => {
+        let identity = match identity::read_identity(Arc::clone(&disk), path.to_owned()).map_err(to_start_error)? {
+            IdentityOnDisk::Existing(identity) => identity,
+            IdentityOnDisk::New => {
                 let path = path.display();
-                return Err(StartError(format!(
+                return Err(NodeStartError(format!(
                     "{path} is not a node's data directory: it has no identity; use the path given \
                      to `steadfast start --data`"
                 )));
@@ -56,36 +55,32 @@ impl StoppedNode {
         };
         let Some(member) = identity.member() else {
             let path = path.display();
-            return Err(StartError(format!(
-                "the node of {path} was never in a cluster: it has no keys"
-            )));
+            return Err(NodeStartError(format!("the node of {path} was never in a cluster: it has no keys")));
         };
-        let log = StoredLog::open(disk, path.join("log"), identity.directory()).map_err(refused)?;
-        let snapshots = SledSnapshots::kept(&path.join("snapshots"), scratch);
+        let log = ReadOnlyWal::open(disk, path.join("log"), identity.directory_id()).map_err(to_start_error)?;
+        let snapshots = SledSnapshotStore::open_read_only(&path.join("snapshots"), scratch);
         Ok(Self { path: path.to_owned(), member, log, snapshots, _lock: lock })
     }
 
-    /// Returns the node's place in its cluster.
-    pub fn member(&self) -> Member {
+    pub fn member(&self) -> ClusterMemberId {
         self.member
     }
 
-    /// Returns its data directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
     /// Reads a replica, with uncommitted entries if `all`. `None`: no snapshot of it is readable.
-    pub fn read(&self, group: GroupId, all: bool) -> Result<Option<Stored>, StartError> {
-        Stored::read(&self.snapshots, &self.log, group, all).map_err(refused)
+    pub fn read_replica(&self, group: GroupId, all: bool) -> Result<Option<OfflineReplica>, NodeStartError> {
+        OfflineReplica::read(&self.snapshots, &self.log, group, all).map_err(to_start_error)
     }
 
-    /// Returns how far its replicas have come: first by what is certain, then by all that they have.
-    fn reaches(&self) -> Result<Vec<(GroupId, Reach)>, StartError> {
+    /// Returns each replica's last committed and last stored log position.
+    fn replica_log_extents(&self) -> Result<Vec<(GroupId, LogExtent)>, NodeStartError> {
         let mut reaches = Vec::new();
-        for group in self.log.groups() {
-            let certain = Stored::reach(&self.snapshots, &self.log, group);
-            let certain = certain.map_err(|error| unusable(&self.path, "its snapshots", &error))?;
+        for group in self.log.group_ids() {
+            let certain = OfflineReplica::last_committed(&self.snapshots, &self.log, group);
+            let certain = certain.map_err(|error| directory_io_error(&self.path, "its snapshots", &error))?;
             let reach = (certain, self.log.state(group).last);
             // Of a replica that has gone elsewhere its vote stays.
             if reach != (None, None) {
@@ -96,15 +91,15 @@ impl StoppedNode {
     }
 }
 
-type Reach = (Option<LogPosition>, Option<LogPosition>);
+type LogExtent = (Option<LogPosition>, Option<LogPosition>);
 
-/// Returns for each shard its group, and which of `nodes` has the replica that has come furthest.
-pub fn furthest(
-    nodes: &[StoppedNode],
-) -> Result<BTreeMap<ShardId, (GroupId, &StoppedNode)>, StartError> {
-    let mut best: BTreeMap<ShardId, (GroupId, Reach, &StoppedNode)> = BTreeMap::new();
+/// Returns each shard's group, and the node with its most advanced replica.
+pub fn most_advanced_replicas(
+    nodes: &[OfflineDataDirectory],
+) -> Result<BTreeMap<ShardId, (GroupId, &OfflineDataDirectory)>, NodeStartError> {
+    let mut best: BTreeMap<ShardId, (GroupId, LogExtent, &OfflineDataDirectory)> = BTreeMap::new();
     for node in nodes {
-        for (group, reach) in node.reaches()? {
+        for (group, reach) in node.replica_log_extents()? {
             let before = best.get(&group.shard).map(|(group, reach, _)| (*group, *reach));
             if before < Some((group, reach)) {
                 best.insert(group.shard, (group, reach, node));

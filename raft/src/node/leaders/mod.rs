@@ -1,5 +1,5 @@
 //! Leadership: spreads leaders over the nodes, and moves them off a node before it stops.
-//! [`Leaders`] owns the peers' eligibility to lead and the recent transfers.
+//! [`LeaderBalancer`] owns the peers' eligibility to lead and the recent transfers.
 //!
 //! ```text
 //!   each second, balance ---> policy::next ------> Shard::transfer_to
@@ -12,7 +12,7 @@
 //! map. A stopping node tells all peers at once, and is not preferred until it is stable again.
 //!
 //! The next leader must know how often its shard has moved and whether an operator placed it, even
-//! if its node has just started. So nodes gossip [`RecentTransfers`], with ages because clocks
+//! if its node has just started. So nodes gossip [`RecentLeaderTransfers`], with ages because clocks
 //! differ.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -21,18 +21,18 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use steadfast_codec::limits;
-use steadfast_codec::types::{GroupId, NodeId, ShardId, Term};
+use steadfast_codec::types::{GroupId, LeaderTerm, NodeId, ShardId};
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::NodePhase;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::policy::{Led, NodeView, ShardView, Transfer, View};
-use super::context::Context;
-use super::replicas::Replicas;
+use self::policy::{BalancingNodeView, BalancingShardView, BalancingView, LocalLeaderView, PlannedLeaderTransfer};
+use super::context::NodeContext;
+use super::replicas::LocalReplicas;
 use crate::replica::Shard;
-use crate::replica::election::leadership::TransferFailure;
-use crate::transport::exchange::{Eligibility, LeaderTransfer, TransferCause};
+use crate::replica::election::leadership::LocalTransferError;
+use crate::transport::exchange::{LeaderEligibility, LeaderTransferRecord, TransferCause};
 
 mod policy;
 pub mod transfer;
@@ -46,26 +46,25 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Decides which shards this node should lead, and moves leadership.
-pub(crate) struct Leaders {
-    ctx: Arc<Context>,
-    replicas: Arc<Replicas>,
-    known: Mutex<Known>,
+pub(crate) struct LeaderBalancer {
+    ctx: Arc<NodeContext>,
+    replicas: Arc<LocalReplicas>,
+    state: Mutex<LeaderBalancerState>,
     /// Notified when a write is refused because the disk is full.
-    full: Notify,
+    disk_full: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    standing: BTreeMap<NodeId, Eligibility>,
-    moves: RecentTransfers,
+struct LeaderBalancerState {
+    eligibility: BTreeMap<NodeId, LeaderEligibility>,
+    transfers: RecentLeaderTransfers,
     /// The terms in which groups are led here, and when that was first seen.
-    since: BTreeMap<GroupId, (Term, Instant)>,
+    leading_since: BTreeMap<GroupId, (LeaderTerm, Instant)>,
 }
 
-impl Known {
-    /// Returns for how long this node has led a group in `term`.
-    fn led_for(&mut self, group: GroupId, term: Term, now: Instant) -> Duration {
-        let since = self.since.entry(group).or_insert((term, now));
+impl LeaderBalancerState {
+    fn time_as_leader(&mut self, group: GroupId, term: LeaderTerm, now: Instant) -> Duration {
+        let since = self.leading_since.entry(group).or_insert((term, now));
         if since.0 != term {
             *since = (term, now);
         }
@@ -73,67 +72,61 @@ impl Known {
     }
 }
 
-impl Leaders {
-    pub(crate) fn new(ctx: Arc<Context>, replicas: Arc<Replicas>) -> Self {
-        Self { ctx, replicas, known: Mutex::default(), full: Notify::new() }
+impl LeaderBalancer {
+    pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>) -> Self {
+        Self { ctx, replicas, state: Mutex::default(), disk_full: Notify::new() }
     }
 
     /// Triggers an immediate handover, because the disk is full.
     pub(crate) fn notify_disk_full(&self) {
-        self.full.notify_one();
+        self.disk_full.notify_one();
     }
 
     /// Records a peer's eligibility and the transfers that it knows of.
-    pub(crate) fn hear(&self, node: NodeId, standing: Eligibility, moves: &[LeaderTransfer]) {
-        let mut known = self.known();
-        known.standing.insert(node, standing);
-        known.moves.hear(moves, Instant::now());
+    pub(crate) fn record_peer_status(&self, node: NodeId, standing: LeaderEligibility, moves: &[LeaderTransferRecord]) {
+        let mut known = self.lock_state();
+        known.eligibility.insert(node, standing);
+        known.transfers.merge_from_peer(moves, Instant::now());
     }
 
-    /// Whether a peer has said that its disk is full.
-    pub(crate) fn is_full(&self, node: NodeId) -> bool {
-        self.known().standing.get(&node) == Some(&Eligibility::DiskFull)
+    pub(crate) fn is_peer_disk_full(&self, node: NodeId) -> bool {
+        self.lock_state().eligibility.get(&node) == Some(&LeaderEligibility::DiskFull)
     }
 
-    /// Returns the transfers that peers are told of.
-    pub(crate) fn tell(&self) -> Vec<LeaderTransfer> {
-        self.known().moves.tell(Instant::now())
+    pub(crate) fn transfers_to_report(&self) -> Vec<LeaderTransferRecord> {
+        self.lock_state().transfers.to_report(Instant::now())
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_state(&self) -> MutexGuard<'_, LeaderBalancerState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether this node can be asked to lead.
-    pub(crate) fn eligibility(&self) -> Eligibility {
+    pub(crate) fn own_eligibility(&self) -> LeaderEligibility {
         if self.ctx.tasks.is_stopping() || self.is_drained() {
-            return Eligibility::Draining;
+            return LeaderEligibility::Draining;
         }
-        if self.ctx.directory.wal().is_disk_full() {
-            Eligibility::DiskFull
-        } else {
-            Eligibility::Ready
-        }
+        if self.ctx.directory.wal().is_disk_full() { LeaderEligibility::DiskFull } else { LeaderEligibility::Ready }
     }
 
     /// Whether an operator wants this node to lead nothing, or to leave.
     fn is_drained(&self) -> bool {
-        let phase = self.ctx.table().meta().nodes().get(&self.ctx.me()).map(|node| node.phase);
+        let phase = self.ctx.routing_table().cluster_map().nodes().get(&self.ctx.node_id()).map(|node| node.phase);
         matches!(phase, Some(NodePhase::Draining | NodePhase::Leaving { .. }))
     }
 
     /// Moves the shards led here to their preferred leaders, until the node stops.
-    pub(crate) async fn balance(&self) {
+    pub(crate) async fn run_balancer(&self) {
         loop {
-            drop(timeout(limits::LEADER_LOOK_INTERVAL, self.full.notified()).await);
-            // A stopping node hands over in `Node::hand_over`.
-            if self.eligibility() != Eligibility::Ready && !self.ctx.tasks.is_stopping() {
-                self.hand_over_all(Instant::now() + limits::LEADER_LOOK_INTERVAL).await;
+            drop(timeout(limits::LEADER_BALANCE_INTERVAL, self.disk_full.notified()).await);
+            // A stopping node hands over in `Node::hand_over_leadership`.
+            if self.own_eligibility() != LeaderEligibility::Ready && !self.ctx.tasks.is_stopping() {
+                self.hand_over_all(Instant::now() + limits::LEADER_BALANCE_INTERVAL).await;
                 // Where all disks are full each refused write asks for this again.
                 sleep(RETRY_INTERVAL).await;
             }
-            while let Some(transfer) = policy::next(&self.view()) {
-                if !self.follow_preference(transfer).await {
+            while let Some(transfer) = policy::next_leader_transfer(&self.balancing_view()) {
+                if !self.transfer_to_preferred(transfer).await {
                     break;
                 }
             }
@@ -145,39 +138,39 @@ impl Leaders {
         loop {
             let mut given = BTreeMap::new();
             let mut attempts = Vec::new();
-            let view = self.view();
-            for shard in view.shards.iter().filter(|shard| shard.led.is_some()) {
-                let Some(to) = policy::successor(&view, shard, &given) else { continue };
+            let view = self.balancing_view();
+            for shard in view.shards.iter().filter(|shard| shard.leader_view.is_some()) {
+                let Some(to) = policy::pick_successor(&view, shard, &given) else { continue };
                 given.insert(shard.shard, to);
                 attempts.extend(self.replicas.get(shard.shard).map(|shard| (shard, to)));
             }
             if attempts.is_empty() {
-                return view.shards.iter().all(|shard| shard.led.is_none());
+                return view.shards.iter().all(|shard| shard.leader_view.is_none());
             }
             let round = deadline.min(Instant::now() + TRANSFER_TIMEOUT);
-            join_all(attempts.iter().map(|(shard, to)| give(shard, *to, round))).await;
+            join_all(attempts.iter().map(|(shard, to)| hand_over_shard(shard, *to, round))).await;
             if deadline <= Instant::now() {
-                return self.replicas.all().iter().all(|shard| !shard.leads());
+                return self.replicas.all().iter().all(|shard| !shard.is_leader());
             }
-            if self.replicas.all().iter().any(Shard::leads) {
+            if self.replicas.all().iter().any(Shard::is_leader) {
                 sleep(RETRY_INTERVAL).await;
             }
         }
     }
 
     /// Notes that the process of a peer seems to be gone.
-    pub(crate) fn peer_lost(&self, node: NodeId) {
+    pub(crate) fn on_peer_lost(&self, node: NodeId) {
         for shard in self.replicas.all() {
             if shard.leadership().leader.is_some_and(|leader| leader.node() == node) {
-                shard.leader_lost();
+                shard.notify_leader_lost();
             }
         }
     }
 
-    async fn follow_preference(&self, Transfer { shard, to }: Transfer) -> bool {
+    async fn transfer_to_preferred(&self, PlannedLeaderTransfer { shard, to }: PlannedLeaderTransfer) -> bool {
         let Some(shard) = self.replicas.get(shard) else { return false };
         let deadline = Instant::now() + TRANSFER_TIMEOUT;
-        match self.transfer(&shard, to, TransferCause::Preference, deadline).await {
+        match self.transfer_and_record(&shard, to, TransferCause::Preference, deadline).await {
             Ok(()) => {
                 tracing::info!(
                     group = %shard.group(),
@@ -194,100 +187,96 @@ impl Leaders {
     }
 
     /// Transfers leadership of a shard that is led here, and has all nodes remember it.
-    async fn transfer(
+    async fn transfer_and_record(
         &self,
         shard: &Shard,
         to: NodeId,
         cause: TransferCause,
         deadline: Instant,
-    ) -> Result<(), TransferFailure> {
-        if to == self.ctx.me() && shard.leads() {
+    ) -> Result<(), LocalTransferError> {
+        if to == self.ctx.node_id() && shard.is_leader() {
             return Ok(());
         }
         let term = shard.leadership().term;
-        let done = shard.transfer_to(to, deadline).await;
-        if matches!(done, Ok(()) | Err(TransferFailure::TimedOut { .. })) {
-            self.known().moves.note((shard.group(), to), term, cause, Instant::now());
-            self.ctx.transport().tell_all();
+        let done = shard.transfer_leadership(to, deadline).await;
+        if matches!(done, Ok(()) | Err(LocalTransferError::TimedOut { .. })) {
+            self.lock_state().transfers.record((shard.group(), to), term, cause, Instant::now());
+            self.ctx.transport().trigger_status_exchange();
         }
         done
     }
 
     /// Returns the groups and the nodes of their replicas, in the order in which they should lead.
-    fn preferences(&self) -> Vec<(GroupId, Vec<NodeId>)> {
-        let table = self.ctx.table();
+    fn preferred_leaders(&self) -> Vec<(GroupId, Vec<NodeId>)> {
+        let table = self.ctx.routing_table();
         if table.is_known() {
-            let nodes = |record: &ShardRecord| {
-                record.replicas.iter().map(|replica| replica.node()).collect()
-            };
-            let records = table.meta().shards().values();
+            let nodes = |record: &ShardRecord| record.replicas.iter().map(|replica| replica.node()).collect();
+            let records = table.cluster_map().shards().values();
             return records.map(|record| (record.group, nodes(record))).collect();
         }
         // Before there is a map there is the meta shard, on the nodes that were claimed.
-        let Some(claim) = self.ctx.directory.claimed() else { return Vec::new() };
+        let Some(claim) = self.ctx.directory.current_claim() else { return Vec::new() };
         let nodes = claim.nodes.iter().map(|(node, _)| *node).collect();
-        vec![(GroupId::first(ShardId::META), nodes)]
+        vec![(GroupId::first_attempt(ShardId::META), nodes)]
     }
 
     /// Returns the group of a shard, and its nodes, if there is such a shard.
-    fn preference(&self, shard: ShardId) -> Option<(GroupId, Vec<NodeId>)> {
-        self.preferences().into_iter().find(|(group, _)| group.shard == shard)
+    fn preferred_leaders_of(&self, shard: ShardId) -> Option<(GroupId, Vec<NodeId>)> {
+        self.preferred_leaders().into_iter().find(|(group, _)| group.shard == shard)
     }
 
-    /// Returns what this node knows, for the policy.
-    fn view(&self) -> View {
+    fn balancing_view(&self) -> BalancingView {
         let now = Instant::now();
-        let mut known = self.known();
+        let mut known = self.lock_state();
         let nodes = self.ctx.transport().peers().into_iter().filter_map(|peer| {
-            let standing = known.standing.get(&peer.node()).copied().unwrap_or_default();
-            Some((peer.node(), NodeView { standing, connected_for: peer.connected_for()? }))
+            let eligibility = known.eligibility.get(&peer.node_id()).copied().unwrap_or_default();
+            Some((peer.node_id(), BalancingNodeView { eligibility, connected_for: peer.connected_for()? }))
         });
         let nodes = nodes.collect();
-        let shards = self.preferences().into_iter();
-        let shards =
-            shards.map(|(group, preferred)| self.shard_view(&mut known, group, preferred, now));
-        View { me: self.ctx.me(), standing: self.eligibility(), nodes, shards: shards.collect() }
+        let shards = self.preferred_leaders().into_iter();
+        let shards = shards.map(|(group, preferred)| self.shard_view(&mut known, group, preferred, now));
+        BalancingView { me: self.ctx.node_id(), eligibility: self.own_eligibility(), nodes, shards: shards.collect() }
     }
 
     fn shard_view(
         &self,
-        known: &mut Known,
+        known: &mut LeaderBalancerState,
         group: GroupId,
         preferred: Vec<NodeId>,
         now: Instant,
-    ) -> ShardView {
-        let here = self.replicas.of_group(group);
+    ) -> BalancingShardView {
+        let here = self.replicas.get_by_group(group);
         let leadership = here.as_ref().map(Shard::leadership);
         let leader = leadership.as_ref().and_then(|it| it.leader).map(|leader| leader.node());
         let term = leadership.map(|it| it.term).unwrap_or_default();
-        let led = here.and_then(|shard| {
-            let since = known.led_for(group, term, now);
-            led(&shard, since)
+        let leader_view = here.and_then(|shard| {
+            let since = known.time_as_leader(group, term, now);
+            local_leader_view(&shard, since)
         });
-        ShardView {
+        BalancingShardView {
             shard: group.shard,
             preferred,
             leader,
-            led,
-            transfers: known.moves.count(group, now),
-            chosen: leader.is_some_and(|it| known.moves.is_chosen((group, it), term, now)),
+            leader_view,
+            transfers: known.transfers.recent_count(group, now),
+            is_operator_choice: leader.is_some_and(|it| known.transfers.is_operator_choice((group, it), term, now)),
         }
     }
 }
 
 /// Returns what the leader here knows of its shard, if the replica here leads.
-fn led(shard: &Shard, since: Duration) -> Option<Led> {
-    let followers = shard.followers().filter(|_| shard.leads())?;
-    let able = followers.iter().filter(|it| it.votes && shard.answers(it));
-    Some(Led {
-        since,
-        joint: 1 < shard.voters().len(),
+fn local_leader_view(shard: &Shard, leading_for: Duration) -> Option<LocalLeaderView> {
+    let followers = shard.followers().filter(|_| shard.is_leader())?;
+    let able = followers.iter().filter(|it| it.is_voter && shard.is_follower_responsive(it));
+    Some(LocalLeaderView {
+        leading_for,
+        joint: 1 < shard.voter_sets().len(),
         followers: able.map(|it| (it.replica.node(), it.is_caught_up())).collect(),
     })
 }
 
-async fn give(shard: &Shard, to: NodeId, deadline: Instant) {
-    match shard.hand_to(to, deadline).await {
+async fn hand_over_shard(shard: &Shard, to: NodeId, deadline: Instant) {
+    match shard.hand_over_leadership(to, deadline).await {
         Ok(()) => tracing::info!(group = %shard.group(), %to, "leadership transferred"),
         Err(error) => {
             tracing::warn!(group = %shard.group(), %to, %error, "leadership not transferred yet")
@@ -295,34 +284,26 @@ async fn give(shard: &Shard, to: NodeId, deadline: Instant) {
     }
 }
 
-/// A transfer, and when it was asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct DatedTransfer {
-    /// Its age is that of when it was noted.
-    told: LeaderTransfer,
+struct TimedLeaderTransfer {
+    /// Its age is as of when it was recorded.
+    transfer: LeaderTransferRecord,
     at: Instant,
 }
 
-/// The transfers that are remembered, oldest first.
+/// Oldest first.
 #[derive(Clone, Debug, Default)]
-struct RecentTransfers {
-    kept: VecDeque<DatedTransfer>,
+struct RecentLeaderTransfers {
+    entries: VecDeque<TimedLeaderTransfer>,
 }
 
-impl RecentTransfers {
-    /// Notes a transfer that was asked for in `term`.
-    fn note(
-        &mut self,
-        (group, to): (GroupId, NodeId),
-        term: Term,
-        cause: TransferCause,
-        now: Instant,
-    ) {
-        self.add(LeaderTransfer { group, to, term: term.number, cause, age_ms: 0 }, now);
+impl RecentLeaderTransfers {
+    /// Records a transfer that was requested in `term`.
+    fn record(&mut self, (group, to): (GroupId, NodeId), term: LeaderTerm, cause: TransferCause, now: Instant) {
+        self.add(LeaderTransferRecord { group, to, term: term.number, cause, age_ms: 0 }, now);
     }
 
-    /// Merges a peer's list.
-    fn hear(&mut self, told: &[LeaderTransfer], now: Instant) {
+    fn merge_from_peer(&mut self, told: &[LeaderTransferRecord], now: Instant) {
         for it in told {
             // A peer may remember what is older than this node's clock.
             let at = now.checked_sub(Duration::from_millis(it.age_ms.into()));
@@ -330,56 +311,54 @@ impl RecentTransfers {
         }
     }
 
-    /// Returns what to tell the peers.
-    fn tell(&mut self, now: Instant) -> Vec<LeaderTransfer> {
-        self.kept.retain(|it| now.duration_since(it.at) < limits::OPERATOR_CHOICE_STANDS);
-        let aged = |it: &DatedTransfer| {
+    fn to_report(&mut self, now: Instant) -> Vec<LeaderTransferRecord> {
+        self.entries.retain(|it| now.duration_since(it.at) < limits::MANUAL_LEADER_HOLD);
+        let aged = |it: &TimedLeaderTransfer| {
             let age_ms = now.duration_since(it.at).as_millis();
-            LeaderTransfer { age_ms: u32::try_from(age_ms).unwrap_or(u32::MAX), ..it.told }
+            LeaderTransferRecord { age_ms: u32::try_from(age_ms).unwrap_or(u32::MAX), ..it.transfer }
         };
-        self.kept.iter().map(aged).collect()
+        self.entries.iter().map(aged).collect()
     }
 
-    /// Returns how often a shard has moved of late.
-    fn count(&self, group: GroupId, now: Instant) -> usize {
-        let recent = |it: &&DatedTransfer| {
-            it.told.group == group && now.duration_since(it.at) < limits::TRANSFERS_WINDOW
+    fn recent_count(&self, group: GroupId, now: Instant) -> usize {
+        let recent = |it: &&TimedLeaderTransfer| {
+            it.transfer.group == group && now.duration_since(it.at) < limits::TRANSFERS_WINDOW
         };
-        self.kept.iter().filter(recent).count()
+        self.entries.iter().filter(recent).count()
     }
 
     /// Whether an operator recently chose the leader of `term`. The choice ends with that term.
-    fn is_chosen(&self, (group, leader): (GroupId, NodeId), term: Term, now: Instant) -> bool {
-        self.kept.iter().any(|it| {
-            it.told.cause == TransferCause::Operator
-                && (it.told.group, it.told.to) == (group, leader)
+    fn is_operator_choice(&self, (group, leader): (GroupId, NodeId), term: LeaderTerm, now: Instant) -> bool {
+        self.entries.iter().any(|it| {
+            it.transfer.cause == TransferCause::Operator
+                && (it.transfer.group, it.transfer.to) == (group, leader)
                 // Asked in one term, the successor campaigns in the next.
-                && it.told.term + 1 == term.number
-                && now.duration_since(it.at) < limits::OPERATOR_CHOICE_STANDS
+                && it.transfer.term + 1 == term.number
+                && now.duration_since(it.at) < limits::MANUAL_LEADER_HOLD
         })
     }
 
-    fn add(&mut self, told: LeaderTransfer, at: Instant) {
-        let is_known = |it: &DatedTransfer| {
-            (it.told.group, it.told.to, it.told.term) == (told.group, told.to, told.term)
+    fn add(&mut self, transfer: LeaderTransferRecord, at: Instant) {
+        let is_known = |it: &TimedLeaderTransfer| {
+            (it.transfer.group, it.transfer.to, it.transfer.term) == (transfer.group, transfer.to, transfer.term)
         };
-        if self.kept.iter().any(is_known) {
+        if self.entries.iter().any(is_known) {
             return;
         }
-        let place = self.kept.partition_point(|it| it.at <= at);
-        self.kept.insert(place, DatedTransfer { told, at });
-        self.forget(told.group);
+        let place = self.entries.partition_point(|it| it.at <= at);
+        self.entries.insert(place, TimedLeaderTransfer { transfer, at });
+        self.trim(transfer.group);
     }
 
-    /// Drops the oldest beyond the bounds.
-    fn forget(&mut self, group: GroupId) {
-        let of_group = |it: &DatedTransfer| it.told.group == group;
-        if limits::MOVES_KEPT_PER_SHARD < self.kept.iter().filter(|it| of_group(it)).count() {
-            let oldest = self.kept.iter().position(of_group);
-            self.kept.remove(oldest.expect("there are several"));
+    /// Drops the oldest beyond the limits.
+    fn trim(&mut self, group: GroupId) {
+        let of_group = |it: &TimedLeaderTransfer| it.transfer.group == group;
+        if limits::TRANSFERS_KEPT_PER_SHARD < self.entries.iter().filter(|it| of_group(it)).count() {
+            let oldest = self.entries.iter().position(of_group);
+            self.entries.remove(oldest.expect("there are several"));
         }
-        while limits::MOVES_KEPT_MAX < self.kept.len() {
-            self.kept.pop_front();
+        while limits::TRANSFERS_KEPT_MAX < self.entries.len() {
+            self.entries.pop_front();
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The leader balancing policy: a pure function of a [`View`], so tests can run years of faults.
+//! The leader balancing policy: a pure function of a [`BalancingView`], so tests can run years of faults.
 //!
 //! ```text
 //!   nodes of the shard, in order of preference      n2        n3        n1
@@ -15,14 +15,14 @@
 //!
 //! # What is kept from moving
 //!
-//! - A shard goes only to a node that is [`Eligibility::Ready`], has been connected without a break
+//! - A shard goes only to a node that is [`LeaderEligibility::Ready`], has been connected without a break
 //!   for [`limits::LEADER_STABLE_MIN`], votes, has answered lately and is caught up.
 //! - It stays where it is for [`limits::LEADER_STABLE_MIN`] after each change of leader, and for
-//!   [`limits::OPERATOR_CHOICE_STANDS`] where an operator chose.
+//!   [`limits::MANUAL_LEADER_HOLD`] where an operator chose.
 //! - It moves at most [`limits::TRANSFERS_MAX`] times in [`limits::TRANSFERS_WINDOW`], whoever led
-//!   it meanwhile ([`crate::node::leaders`]).
+//!   it meanwhile ([`crate::node::plot_leaders`]).
 //! - A node transfers one shard at a time, because a decision is one shard; and none while it is
-//!   about to stop or cannot write: then it gives away all it leads, by [`successor`].
+//!   about to stop or cannot write: then it gives away all it leads, by [`pick_successor`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,82 +30,73 @@ use std::time::Duration;
 use steadfast_codec::limits;
 use steadfast_codec::types::{NodeId, ShardId};
 
-use crate::transport::exchange::Eligibility;
+use crate::transport::exchange::LeaderEligibility;
 
-/// What a node knows when it decides.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct View {
+pub(super) struct BalancingView {
     pub(super) me: NodeId,
-    /// Whether it can be asked to lead.
-    pub(super) standing: Eligibility,
+    pub(super) eligibility: LeaderEligibility,
     /// The other nodes that it is connected to.
-    pub(super) nodes: BTreeMap<NodeId, NodeView>,
+    pub(super) nodes: BTreeMap<NodeId, BalancingNodeView>,
     /// The shards that it knows of, by id.
-    pub(super) shards: Vec<ShardView>,
+    pub(super) shards: Vec<BalancingShardView>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct NodeView {
-    /// Whether it can be asked to lead.
-    pub(super) standing: Eligibility,
+pub(super) struct BalancingNodeView {
+    pub(super) eligibility: LeaderEligibility,
     /// How long it has been connected without a break.
     pub(super) connected_for: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ShardView {
+pub(super) struct BalancingShardView {
     pub(super) shard: ShardId,
     /// The nodes of its replicas, the one that should lead first.
     pub(super) preferred: Vec<NodeId>,
     /// Who leads it, as far as is known here.
     pub(super) leader: Option<NodeId>,
     /// What its leader knows of it, if that is this node.
-    pub(super) led: Option<Led>,
+    pub(super) leader_view: Option<LocalLeaderView>,
     /// Transfers of the last [`limits::TRANSFERS_WINDOW`].
     pub(super) transfers: usize,
-    /// Whether an operator wants the leader that it has.
-    pub(super) chosen: bool,
+    pub(super) is_operator_choice: bool,
 }
 
-/// What a leader knows of its shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Led {
-    /// For how long it has led.
-    pub(super) since: Duration,
+pub(super) struct LocalLeaderView {
+    pub(super) leading_for: Duration,
     /// Whether the voters are being changed.
     pub(super) joint: bool,
-    /// The other voters that have answered lately, and whether they are caught up.
+    /// The other voters that responded recently, and whether they are caught up.
     pub(super) followers: BTreeMap<NodeId, bool>,
 }
 
-/// How a node looks from another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Presence {
-    /// It is there, and has been.
+enum PeerPresence {
+    /// It has been connected long enough.
     Stable,
-    /// It has only just come.
-    Coming,
-    /// It is not connected, is about to stop, or has no room.
-    Away,
+    JustConnected,
+    /// It is not connected, is about to stop, or has a full disk.
+    Unavailable,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Transfer {
+pub(super) struct PlannedLeaderTransfer {
     pub(super) shard: ShardId,
     pub(super) to: NodeId,
 }
 
-/// Returns the next transfer that this node should make, if any.
-pub(super) fn next(view: &View) -> Option<Transfer> {
-    if view.standing != Eligibility::Ready {
+pub(super) fn next_leader_transfer(view: &BalancingView) -> Option<PlannedLeaderTransfer> {
+    if view.eligibility != LeaderEligibility::Ready {
         return None;
     }
-    view.shards.iter().find_map(|shard| better_leader(view, shard))
+    view.shards.iter().find_map(|shard| transfer_to_better_leader(view, shard))
 }
 
-fn better_leader(view: &View, shard: &ShardView) -> Option<Transfer> {
-    let led = shard.led.as_ref()?;
-    let settled = limits::LEADER_STABLE_MIN <= led.since && !led.joint && !shard.chosen;
+fn transfer_to_better_leader(view: &BalancingView, shard: &BalancingShardView) -> Option<PlannedLeaderTransfer> {
+    let led = shard.leader_view.as_ref()?;
+    let settled = limits::LEADER_STABLE_MIN <= led.leading_for && !led.joint && !shard.is_operator_choice;
     if !settled || limits::TRANSFERS_MAX <= shard.transfers {
         return None;
     }
@@ -114,10 +105,10 @@ fn better_leader(view: &View, shard: &ShardView) -> Option<Transfer> {
             return None;
         }
         match (view.presence(node), led.followers.get(&node)) {
-            (Presence::Away, _) | (Presence::Stable, None) => {}
-            (Presence::Coming, _) | (Presence::Stable, Some(false)) => return None,
-            (Presence::Stable, Some(true)) => {
-                return Some(Transfer { shard: shard.shard, to: node });
+            (PeerPresence::Unavailable, _) | (PeerPresence::Stable, None) => {}
+            (PeerPresence::JustConnected, _) | (PeerPresence::Stable, Some(false)) => return None,
+            (PeerPresence::Stable, Some(true)) => {
+                return Some(PlannedLeaderTransfer { shard: shard.shard, to: node });
             }
         }
     }
@@ -126,16 +117,16 @@ fn better_leader(view: &View, shard: &ShardView) -> Option<Transfer> {
 
 /// Picks a successor: the eligible node that leads the fewest shards, then the preferred one. Nodes
 /// that lag or have just connected are a last resort. `given`: handovers that are under way.
-pub(super) fn successor(
-    view: &View,
-    shard: &ShardView,
+pub(super) fn pick_successor(
+    view: &BalancingView,
+    shard: &BalancingShardView,
     given: &BTreeMap<ShardId, NodeId>,
 ) -> Option<NodeId> {
-    let led = shard.led.as_ref().filter(|led| !led.joint)?;
-    let leader = |it: &ShardView| given.get(&it.shard).copied().or(it.leader);
+    let led = shard.leader_view.as_ref().filter(|led| !led.joint)?;
+    let leader = |it: &BalancingShardView| given.get(&it.shard).copied().or(it.leader);
     let leads = |node| view.shards.iter().filter(|it| leader(it) == Some(node)).count();
     let rank = |node: NodeId| shard.preferred.iter().position(|it| *it == node);
-    let able = led.followers.iter().filter(|(node, _)| view.presence(**node) != Presence::Away);
+    let able = led.followers.iter().filter(|(node, _)| view.presence(**node) != PeerPresence::Unavailable);
     let of = |(&node, &caught_up): (&NodeId, &bool)| {
         let unfit = (!caught_up, view.presence(node));
         (unfit, leads(node), rank(node).unwrap_or(usize::MAX), node)
@@ -143,13 +134,13 @@ pub(super) fn successor(
     able.map(of).min().map(|(.., node)| node)
 }
 
-impl View {
-    fn presence(&self, node: NodeId) -> Presence {
+impl BalancingView {
+    fn presence(&self, node: NodeId) -> PeerPresence {
         match self.nodes.get(&node) {
-            Some(it) if it.standing != Eligibility::Ready => Presence::Away,
-            Some(it) if it.connected_for < limits::LEADER_STABLE_MIN => Presence::Coming,
-            Some(_) => Presence::Stable,
-            None => Presence::Away,
+            Some(it) if it.eligibility != LeaderEligibility::Ready => PeerPresence::Unavailable,
+            Some(it) if it.connected_for < limits::LEADER_STABLE_MIN => PeerPresence::JustConnected,
+            Some(_) => PeerPresence::Stable,
+            None => PeerPresence::Unavailable,
         }
     }
 }

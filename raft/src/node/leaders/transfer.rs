@@ -14,190 +14,151 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use steadfast_codec::types::{GroupId, NodeId, ShardId};
-use steadfast_codec::{Decode, DecodeError, Encode, Format, LIST32, NODE_OR_ZERO, Source, limits};
+use steadfast_codec::{ByteSource, Decode, DecodeError, Encode, FieldFormat, LIST32, NODE_OR_ZERO, limits};
 use tokio::time::{Instant, timeout_at};
 
-use super::Leaders;
-use crate::node::{elapsed_ms, join_ids};
-use crate::replica::election::leadership::TransferFailure;
-use crate::transport::exchange::{Eligibility, TransferCause};
-use crate::transport::frame::{Kind, Reason, Refused};
+use super::LeaderBalancer;
+use crate::node::{elapsed_ms, format_node_ids};
+use crate::replica::election::leadership::LocalTransferError;
+use crate::transport::exchange::{LeaderEligibility, TransferCause};
+use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 
 const VERSION: u8 = 1;
 /// Longest pause before a leader is looked for again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// How much longer than the deadline the leader's verdict is waited for.
-const GRACE: Duration = Duration::from_millis(200);
+/// How much longer than the deadline the leader's response is waited for.
+const RESPONSE_GRACE: Duration = Duration::from_millis(200);
 
-/// Why leadership did not go where an operator wanted it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TransferError {
-    /// This node belongs to no cluster.
+pub enum LeaderTransferError {
     #[error("this node belongs to no cluster yet")]
     NoCluster,
-    /// There is no such shard.
     #[error("there is no shard {shard}")]
-    NoShard {
-        /// The number that was given.
-        shard: ShardId,
-    },
-    /// There is no such node.
+    NoShard { shard: ShardId },
     #[error("there is no node {node}")]
-    NoNode {
-        /// The number that was given.
-        node: NodeId,
-    },
+    NoNode { node: NodeId },
     /// The leader refused. Nothing was changed.
     #[error("shard {shard} was not transferred: {why}")]
-    Refused {
-        /// The shard.
-        shard: ShardId,
-        /// Why.
-        why: Refusal,
-    },
+    Refused { shard: ShardId, why: TransferRefusal },
     /// Nobody led the shard before the deadline. Nothing was changed.
     #[error("shard {shard} had no leader to transfer from in {waited_ms} ms")]
-    NoLeader {
-        /// The shard.
-        shard: ShardId,
-        /// How long was waited.
-        waited_ms: u64,
-    },
-    /// The node was asked to lead, and was not seen to.
+    NoLeader { shard: ShardId, waited_ms: u64 },
+    /// The transfer started, but the node was not seen to lead.
     #[error("the transfer of shard {shard} to {node} was not confirmed in time")]
     TimedOut {
-        /// The shard.
         shard: ShardId,
-        /// The node that was to lead.
         node: NodeId,
         /// Who leads now, if that is known.
         leader: Option<NodeId>,
     },
 }
 
-/// Why a leader keeps its shard.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
-    /// The voters are being changed.
+pub enum TransferRefusal {
     #[error("its voters are being changed")]
-    Joint,
-    /// The node has no vote in the shard.
-    #[error("the node is not a voter; the voters are {}", join_ids(.voters))]
+    JointConsensus,
+    #[error("the node is not a voter; the voters are {}", format_node_ids(.voters))]
     NotVoter {
-        /// Those that have.
+        /// The voters.
         voters: Vec<NodeId>,
     },
-    /// The leader has not heard from the node lately.
+    /// The node has not responded to the leader recently.
     #[error("the leader has not heard from the node recently")]
     Unreachable,
-    /// The node's replica lacks too much.
-    #[error(
-        "the node is {entries} entries behind; the limit is {}",
-        limits::TRANSFER_LAG_ENTRIES_MAX
-    )]
-    Lags {
-        /// How many entries.
-        entries: u64,
-    },
-    /// The node is about to stop.
+    #[error("the node is {entries} entries behind; the limit is {}", limits::TRANSFER_LAG_ENTRIES_MAX)]
+    Lagging { entries: u64 },
     #[error("the node is about to stop")]
     Draining,
-    /// The node's disk is full.
     #[error("the node's disk is full")]
     DiskFull,
-    /// The node has only just started.
     #[error("the node has only just connected")]
     JustStarted,
 }
 
-/// A node's answer to a forwarded transfer request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum ForwardedTransferResponse {
     /// The node leads.
     Done,
-    /// The shard is not led here, or not surely.
+    /// This node is not the shard's confirmed leader.
     NotHere,
-    /// It stays where it is.
-    Refused(Refusal),
-    /// The node was asked to lead, and was not seen to.
+    Refused(TransferRefusal),
+    /// The transfer started, but the node was not seen to lead.
     TimedOut(Option<NodeId>),
 }
 
-impl Leaders {
+impl LeaderBalancer {
     pub(crate) async fn transfer_leader(
         &self,
         shard: ShardId,
         to: NodeId,
         deadline: Instant,
-    ) -> Result<(), TransferError> {
+    ) -> Result<(), LeaderTransferError> {
         let started = Instant::now();
-        self.ctx.directory.member().ok_or(TransferError::NoCluster)?;
-        let (group, nodes) = self.preference(shard).ok_or(TransferError::NoShard { shard })?;
-        if to != self.ctx.me() && self.ctx.transport().peer(to).is_none() {
-            return Err(TransferError::NoNode { node: to });
+        self.ctx.directory.member().ok_or(LeaderTransferError::NoCluster)?;
+        let (group, nodes) = self.preferred_leaders_of(shard).ok_or(LeaderTransferError::NoShard { shard })?;
+        if to != self.ctx.node_id() && self.ctx.transport().peer(to).is_none() {
+            return Err(LeaderTransferError::NoNode { node: to });
         }
         // Where there is no replica here, those who have one are asked in turn.
         let mut others = nodes.into_iter().cycle();
         loop {
-            let leader = match self.replicas.of_group(group) {
+            let leader = match self.replicas.get_by_group(group) {
                 Some(shard) => shard.leadership().leader.map(|leader| leader.node()),
                 None => others.next(),
             };
             let verdict = match leader {
-                Some(leader) if leader == self.ctx.me() => {
-                    self.transfer_here(group, to, deadline).await
-                }
+                Some(leader) if leader == self.ctx.node_id() => self.transfer_locally(group, to, deadline).await,
                 Some(leader) => self.forward_transfer(leader, group, to, deadline).await,
-                None => Verdict::NotHere,
+                None => ForwardedTransferResponse::NotHere,
             };
             match verdict {
-                Verdict::Done => return Ok(()),
-                Verdict::Refused(why) => return Err(TransferError::Refused { shard, why }),
-                Verdict::TimedOut(leader) => {
-                    return Err(TransferError::TimedOut { shard, node: to, leader });
+                ForwardedTransferResponse::Done => return Ok(()),
+                ForwardedTransferResponse::Refused(why) => return Err(LeaderTransferError::Refused { shard, why }),
+                ForwardedTransferResponse::TimedOut(leader) => {
+                    return Err(LeaderTransferError::TimedOut { shard, node: to, leader });
                 }
-                Verdict::NotHere => {}
+                ForwardedTransferResponse::NotHere => {}
             }
             let now = Instant::now();
             if deadline <= now {
                 let waited_ms = elapsed_ms(started);
-                return Err(TransferError::NoLeader { shard, waited_ms });
+                return Err(LeaderTransferError::NoLeader { shard, waited_ms });
             }
             tokio::time::sleep_until(deadline.min(now + RETRY_INTERVAL)).await;
         }
     }
 
     /// Serves a forwarded transfer request, without forwarding it again.
-    pub(crate) async fn handle_transfer(
-        &self,
-        group: GroupId,
-        body: Bytes,
-    ) -> Result<Bytes, Refused> {
+    pub(crate) async fn handle_transfer(&self, group: GroupId, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
         let (to, left) = decode_request(body)
-            .map_err(|error| Refused::new(Reason::Malformed, error.to_string()))?;
+            .map_err(|error| PeerRequestRefusal::new(PeerRefusalReason::Malformed, error.to_string()))?;
         let deadline = Instant::now() + left.min(limits::TIMEOUT_MAX);
-        Ok(self.transfer_here(group, to, deadline).await.encode())
+        Ok(self.transfer_locally(group, to, deadline).await.encode())
     }
 
-    async fn transfer_here(&self, group: GroupId, to: NodeId, deadline: Instant) -> Verdict {
-        let Some(shard) = self.replicas.of_group(group).filter(crate::replica::Shard::leads) else {
-            return Verdict::NotHere;
+    async fn transfer_locally(&self, group: GroupId, to: NodeId, deadline: Instant) -> ForwardedTransferResponse {
+        let Some(shard) = self.replicas.get_by_group(group).filter(crate::replica::Shard::is_leader) else {
+            return ForwardedTransferResponse::NotHere;
         };
         if let Some(refusal) = self.why_ineligible(to) {
-            return Verdict::Refused(refusal);
+            return ForwardedTransferResponse::Refused(refusal);
         }
-        match self.transfer(&shard, to, TransferCause::Operator, deadline).await {
-            Ok(()) => Verdict::Done,
-            Err(TransferFailure::NotLeader | TransferFailure::Halted) => Verdict::NotHere,
-            Err(TransferFailure::Joint) => Verdict::Refused(Refusal::Joint),
-            Err(TransferFailure::NotVoter { voters, .. }) => {
-                Verdict::Refused(Refusal::NotVoter { voters })
+        match self.transfer_and_record(&shard, to, TransferCause::Operator, deadline).await {
+            Ok(()) => ForwardedTransferResponse::Done,
+            Err(LocalTransferError::NotLeader | LocalTransferError::Halted) => ForwardedTransferResponse::NotHere,
+            Err(LocalTransferError::JointConsensus) => {
+                ForwardedTransferResponse::Refused(TransferRefusal::JointConsensus)
             }
-            Err(TransferFailure::Unreachable { .. }) => Verdict::Refused(Refusal::Unreachable),
-            Err(TransferFailure::Lags { entries, .. }) => {
-                Verdict::Refused(Refusal::Lags { entries })
+            Err(LocalTransferError::NotVoter { voters, .. }) => {
+                ForwardedTransferResponse::Refused(TransferRefusal::NotVoter { voters })
             }
-            Err(TransferFailure::TimedOut { leader, .. }) => Verdict::TimedOut(leader),
+            Err(LocalTransferError::Unreachable { .. }) => {
+                ForwardedTransferResponse::Refused(TransferRefusal::Unreachable)
+            }
+            Err(LocalTransferError::Lagging { entries, .. }) => {
+                ForwardedTransferResponse::Refused(TransferRefusal::Lagging { entries })
+            }
+            Err(LocalTransferError::TimedOut { leader, .. }) => ForwardedTransferResponse::TimedOut(leader),
         }
     }
 
@@ -207,38 +168,39 @@ impl Leaders {
         group: GroupId,
         to: NodeId,
         deadline: Instant,
-    ) -> Verdict {
+    ) -> ForwardedTransferResponse {
         let left = deadline.saturating_duration_since(Instant::now());
-        let Some(peer) = self.ctx.transport().peer(leader) else { return Verdict::NotHere };
-        let asked = peer.request(Kind::Transfer, group, encode_request(to, left));
-        let Ok(waiting) = asked else { return Verdict::NotHere };
-        match timeout_at(deadline + GRACE, waiting).await {
+        let Some(peer) = self.ctx.transport().peer(leader) else { return ForwardedTransferResponse::NotHere };
+        let asked = peer.request(PeerRequestKind::Transfer, group, encode_request(to, left));
+        let Ok(waiting) = asked else { return ForwardedTransferResponse::NotHere };
+        match timeout_at(deadline + RESPONSE_GRACE, waiting).await {
             // Retrying is safe: a transfer is idempotent.
-            Ok(answer) => match answer.map(Verdict::decode) {
+            Ok(response) => match response.map(ForwardedTransferResponse::decode) {
                 Ok(Ok(verdict)) => verdict,
                 Ok(Err(error)) => {
                     tracing::error!(%leader, %error, "a verdict cannot be read");
-                    Verdict::NotHere
+                    ForwardedTransferResponse::NotHere
                 }
-                Err(_no_answer) => Verdict::NotHere,
+                Err(_no_answer) => ForwardedTransferResponse::NotHere,
             },
-            Err(_elapsed) => Verdict::TimedOut(None),
+            Err(_elapsed) => ForwardedTransferResponse::TimedOut(None),
         }
     }
 
     /// Returns why a node cannot be asked to lead, as far as it can be seen from here.
-    fn why_ineligible(&self, node: NodeId) -> Option<Refusal> {
-        if node == self.ctx.me() {
+    fn why_ineligible(&self, node: NodeId) -> Option<TransferRefusal> {
+        if node == self.ctx.node_id() {
             return None;
         }
-        let view = self.view();
-        let Some(seen) = view.nodes.get(&node) else { return Some(Refusal::Unreachable) };
-        match seen.standing {
-            Eligibility::Draining => Some(Refusal::Draining),
-            Eligibility::DiskFull => Some(Refusal::DiskFull),
+        let view = self.balancing_view();
+        let Some(seen) = view.nodes.get(&node) else { return Some(TransferRefusal::Unreachable) };
+        match seen.eligibility {
+            LeaderEligibility::Draining => Some(TransferRefusal::Draining),
+            LeaderEligibility::DiskFull => Some(TransferRefusal::DiskFull),
             // For so long after its start it must not campaign.
-            Eligibility::Ready => (seen.connected_for <= self.ctx.config.settings.election_max)
-                .then_some(Refusal::JustStarted),
+            LeaderEligibility::Ready => {
+                (seen.connected_for <= self.ctx.config.settings.election_max).then_some(TransferRefusal::JustStarted)
+            }
         }
     }
 }
@@ -252,7 +214,7 @@ fn decode_request(input: Bytes) -> Result<(NodeId, Duration), DecodeError> {
     Ok((to, Duration::from_millis(left_ms.into())))
 }
 
-impl Verdict {
+impl ForwardedTransferResponse {
     pub(super) fn encode(&self) -> Bytes {
         let mut body = BytesMut::new();
         let out = &mut body;
@@ -260,40 +222,40 @@ impl Verdict {
         match self {
             Self::Done => 0_u8.put(out),
             Self::NotHere => 1_u8.put(out),
-            Self::Refused(Refusal::Joint) => 2_u8.put(out),
-            Self::Refused(Refusal::NotVoter { voters }) => {
+            Self::Refused(TransferRefusal::JointConsensus) => 2_u8.put(out),
+            Self::Refused(TransferRefusal::NotVoter { voters }) => {
                 3_u8.put(out);
                 LIST32.put(voters, out);
             }
-            Self::Refused(Refusal::Unreachable) => 4_u8.put(out),
-            Self::Refused(Refusal::Lags { entries }) => (5_u8, entries).put(out),
-            Self::Refused(Refusal::Draining) => (6_u8, Eligibility::Draining).put(out),
-            Self::Refused(Refusal::DiskFull) => (6_u8, Eligibility::DiskFull).put(out),
-            Self::Refused(Refusal::JustStarted) => 7_u8.put(out),
+            Self::Refused(TransferRefusal::Unreachable) => 4_u8.put(out),
+            Self::Refused(TransferRefusal::Lagging { entries }) => (5_u8, entries).put(out),
+            Self::Refused(TransferRefusal::Draining) => (6_u8, LeaderEligibility::Draining).put(out),
+            Self::Refused(TransferRefusal::DiskFull) => (6_u8, LeaderEligibility::DiskFull).put(out),
+            Self::Refused(TransferRefusal::JustStarted) => 7_u8.put(out),
             Self::TimedOut(leader) => (8_u8, leader.unwrap_or_default()).put(out),
         }
         body.freeze()
     }
 
     pub(super) fn decode(mut input: Bytes) -> Result<Self, DecodeError> {
-        input.version(VERSION, "a transfer")?;
+        input.expect_version(VERSION, "a transfer")?;
         let verdict = match input.read::<u8>()? {
             0 => Self::Done,
             1 => Self::NotHere,
-            2 => Self::Refused(Refusal::Joint),
-            3 => Self::Refused(Refusal::NotVoter { voters: LIST32.get(&mut input)? }),
-            4 => Self::Refused(Refusal::Unreachable),
-            5 => Self::Refused(Refusal::Lags { entries: input.read()? }),
+            2 => Self::Refused(TransferRefusal::JointConsensus),
+            3 => Self::Refused(TransferRefusal::NotVoter { voters: LIST32.get(&mut input)? }),
+            4 => Self::Refused(TransferRefusal::Unreachable),
+            5 => Self::Refused(TransferRefusal::Lagging { entries: input.read()? }),
             6 => match input.read::<u8>()? {
-                1 => Self::Refused(Refusal::Draining),
-                2 => Self::Refused(Refusal::DiskFull),
+                1 => Self::Refused(TransferRefusal::Draining),
+                2 => Self::Refused(TransferRefusal::DiskFull),
                 other => return Err(DecodeError::Invalid(format!("a standing of {other}"))),
             },
-            7 => Self::Refused(Refusal::JustStarted),
+            7 => Self::Refused(TransferRefusal::JustStarted),
             8 => Self::TimedOut(NODE_OR_ZERO.get(&mut input)?),
             other => return Err(DecodeError::Invalid(format!("a verdict of kind {other}"))),
         };
-        input.end()?;
+        input.expect_end()?;
         Ok(verdict)
     }
 }

@@ -21,7 +21,7 @@
 //! 3. A replica that is over never opens again. It had promised not to elect who lacks what it had, and
 //!    with its log erased it would.
 //!
-//! The file is a [`Record`]: `count u16 | (group u64 | replica u64 | over u8) ...`.
+//! The file is a [`AtomicFileFormat`]: `count u16 | (group u64 | replica u64 | over u8) ...`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -31,18 +31,17 @@ use std::sync::Arc;
 use steadfast_codec::types::{GroupId, ReplicaId};
 use steadfast_codec::{Decode, Encode, layout};
 
-use super::Replicas;
-use crate::node::directory::record::{Record, RecordError};
+use super::LocalReplicas;
+use crate::node::directory::atomic_file::{AtomicFileError, AtomicFileFormat};
 use crate::sys::disk::Disk;
 
-const RECORD: Record = Record { name: "holdings", magic: *b"stdf-hld", version: 1 };
-const ADVICE: &str =
-    "do not repair it: start a new node on an empty directory and replace this one";
+const HOLDINGS_FILE: AtomicFileFormat = AtomicFileFormat { name: "holdings", magic: *b"stdf-hld", version: 1 };
+const DAMAGE_ADVICE: &str = "do not repair it: start a new node on an empty directory and replace this one";
 
-/// The replica that each group's log here is of, or was of last.
+/// The current or last owner of each group's local log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogOwners {
-    held: BTreeMap<GroupId, LogOwner>,
+    owners: BTreeMap<GroupId, LogOwner>,
     /// The groups of which a replica is being opened: what it reads must not be erased.
     opening: BTreeSet<GroupId>,
 }
@@ -51,86 +50,75 @@ pub(crate) struct LogOwners {
 struct LogOwner {
     replica: ReplicaId,
     /// Whether it left for good, and its log is erased or will be.
-    is_over: bool,
+    is_retired: bool,
 }
 
-layout!(struct LogOwner { replica, is_over });
+layout!(struct LogOwner { replica, is_retired });
 
-/// What a replica finds that is about to open.
+/// Whose log a replica finds when it is about to open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Found {
+enum LogOwnership {
     /// Its own log, or none yet.
     Own,
-    /// That of one that was here before it.
+    /// An earlier replica's log.
     Older,
-    /// That of one that came after it, or it is over itself.
+    /// A later replica's log, or it is retired itself.
     Newer,
 }
 
 impl LogOwners {
     /// Reads the file. Nothing is there in a new directory.
-    pub(crate) fn open(disk: &dyn Disk, directory: &Path) -> Result<Self, RecordError> {
-        let Some(body) = RECORD.read(disk, directory, ADVICE)? else {
+    pub(crate) fn open(disk: &dyn Disk, directory: &Path) -> Result<Self, AtomicFileError> {
+        let Some(body) = HOLDINGS_FILE.read(disk, directory, DAMAGE_ADVICE)? else {
             return Ok(Self::default());
         };
-        let held = BTreeMap::from_bytes(body).map_err(|malformed| {
-            let path = directory.join(RECORD.name);
-            RecordError::Damaged { path, malformed, advice: ADVICE }
+        let owners = BTreeMap::from_bytes(body).map_err(|malformed| {
+            let path = directory.join(HOLDINGS_FILE.name);
+            AtomicFileError::Damaged { path, malformed, advice: DAMAGE_ADVICE }
         })?;
-        Ok(Self { held, opening: BTreeSet::new() })
+        Ok(Self { owners, opening: BTreeSet::new() })
     }
 
-    /// Says whose log `replica` finds under its group's name.
-    fn find(&self, group: GroupId, replica: ReplicaId) -> Found {
-        match self.held.get(&group) {
+    fn ownership(&self, group: GroupId, replica: ReplicaId) -> LogOwnership {
+        match self.owners.get(&group) {
             // A directory of a build without this file holds first replicas alone.
-            None => Found::Own,
-            Some(held) if held.replica < replica => Found::Older,
-            Some(held) if held.replica == replica && !held.is_over => Found::Own,
-            Some(_) => Found::Newer,
+            None => LogOwnership::Own,
+            Some(held) if held.replica < replica => LogOwnership::Older,
+            Some(held) if held.replica == replica && !held.is_retired => LogOwnership::Own,
+            Some(_) => LogOwnership::Newer,
         }
     }
 
-    /// Writes the file.
     fn save(&self, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
-        RECORD.replace(disk, directory, &self.held.to_bytes())
+        HOLDINGS_FILE.replace(disk, directory, &self.owners.to_bytes())
     }
 }
 
-impl Replicas {
+impl LocalReplicas {
     /// Ensures that the group's log and snapshots are `replica`'s or empty, and protects them until
     /// [`Self::finish_opening`]. `false`: they are a later replica's, so the map is stale.
-    pub(crate) async fn begin_opening(
-        &self,
-        group: GroupId,
-        replica: ReplicaId,
-    ) -> io::Result<bool> {
+    pub(crate) async fn begin_opening(&self, group: GroupId, replica: ReplicaId) -> io::Result<bool> {
         let mut log_owners = self.log_owners.lock().await;
-        match log_owners.find(group, replica) {
-            Found::Own => {}
-            Found::Older => self.erase(&mut log_owners, group).await?,
-            Found::Newer => return Ok(false),
+        match log_owners.ownership(group, replica) {
+            LogOwnership::Own => {}
+            LogOwnership::Older => self.erase_group_data(&mut log_owners, group).await?,
+            LogOwnership::Newer => return Ok(false),
         }
-        let held = LogOwner { replica, is_over: false };
-        self.set_owner(&mut log_owners, group, held).await?;
+        let held = LogOwner { replica, is_retired: false };
+        self.set_log_owner(&mut log_owners, group, held).await?;
         log_owners.opening.insert(group);
         Ok(true)
     }
 
     /// Records the owner of a group's log, durably.
-    async fn set_owner(
-        &self,
-        log_owners: &mut LogOwners,
-        group: GroupId,
-        held: LogOwner,
-    ) -> io::Result<()> {
+    async fn set_log_owner(&self, log_owners: &mut LogOwners, group: GroupId, held: LogOwner) -> io::Result<()> {
         let mut next = log_owners.clone();
-        if next.held.insert(group, held) == Some(held) {
+        if next.owners.insert(group, held) == Some(held) {
             return Ok(());
         }
         let written = next.clone();
-        let writing = self.ctx.directory.write(move |directory| {
-            let (disk, path) = directory.place();
+        let writing = self.ctx.directory.run_disk_write(move |directory| {
+            let (disk, path) = directory.disk_and_path();
             written.save(disk, path)
         });
         writing.await?;
@@ -143,54 +131,52 @@ impl Replicas {
     }
 
     /// Erases the data of groups without a replica here. The map must be known to be current.
-    pub(crate) async fn erase_unlisted(&self) -> io::Result<()> {
+    pub(crate) async fn erase_unlisted_groups(&self) -> io::Result<()> {
         let mut log_owners = self.log_owners.lock().await;
-        for (group, held) in log_owners.held.clone() {
-            let is_used = self.of_group(group).is_some() || log_owners.opening.contains(&group);
+        for (group, held) in log_owners.owners.clone() {
+            let is_used = self.get_by_group(group).is_some() || log_owners.opening.contains(&group);
             if !is_used
-                && !self.ctx.table().lists(group, held.replica)
-                && self.has_any(group).await?
+                && !self.ctx.routing_table().lists_replica(group, held.replica)
+                && self.has_stored_data(group).await?
             {
-                self.erase(&mut log_owners, group).await?;
+                self.erase_group_data(&mut log_owners, group).await?;
             }
         }
         Ok(())
     }
 
     /// Whether data is left of groups without a replica here.
-    pub(crate) async fn has_leftovers(&self) -> bool {
-        let (held, table) = (self.log_owners.lock().await.held.clone(), self.ctx.table());
+    pub(crate) async fn has_leftover_data(&self) -> bool {
+        let (held, table) = (self.log_owners.lock().await.owners.clone(), self.ctx.routing_table());
         for (group, held) in held {
             // A disk that does not answer may have some.
-            if !table.lists(group, held.replica) && self.has_any(group).await.unwrap_or(true) {
+            if !table.lists_replica(group, held.replica) && self.has_stored_data(group).await.unwrap_or(true) {
                 return true;
             }
         }
         false
     }
 
-    async fn has_any(&self, group: GroupId) -> io::Result<bool> {
-        let state = self.ctx.directory.wal().group(group).state();
-        let store = Arc::clone(&self.ctx.seams.snapshots);
-        let listed = store.thread().run(move || store.list(group)).await?;
+    async fn has_stored_data(&self, group: GroupId) -> io::Result<bool> {
+        let state = self.ctx.directory.wal().group_log(group).state();
+        let store = Arc::clone(&self.ctx.io.snapshots);
+        let listed = store.blocking_thread().run(move || store.list(group)).await?;
         Ok(state.last.is_some() || state.purged.is_some() || !listed.is_empty())
     }
 
     /// Erases a former replica's snapshots and log, except for its vote.
-    async fn erase(&self, log_owners: &mut LogOwners, group: GroupId) -> io::Result<()> {
+    async fn erase_group_data(&self, log_owners: &mut LogOwners, group: GroupId) -> io::Result<()> {
         tracing::info!(%group, "deleted the data of a former replica");
         // Recorded first, so that a crash cannot leave half a log that may be opened.
-        if let Some(held) = log_owners.held.get(&group) {
-            let over = LogOwner { is_over: true, ..*held };
-            self.set_owner(log_owners, group, over).await?;
+        if let Some(held) = log_owners.owners.get(&group) {
+            let over = LogOwner { is_retired: true, ..*held };
+            self.set_log_owner(log_owners, group, over).await?;
         }
         // The log first: without it the snapshots are only what was committed long ago.
         self.ctx.directory.wal().drop_group(group).await?;
-        let store = Arc::clone(&self.ctx.seams.snapshots);
-        let thread = store.thread();
-        let remove = move || {
-            store.list(group)?.into_iter().try_for_each(|position| store.remove(group, position))
-        };
+        let store = Arc::clone(&self.ctx.io.snapshots);
+        let thread = store.blocking_thread();
+        let remove = move || store.list(group)?.into_iter().try_for_each(|position| store.remove(group, position));
         thread.run(remove).await
     }
 }
@@ -203,26 +189,26 @@ mod tests {
     use crate::sys::disk::SimDisk;
 
     #[test]
-    fn a_replica_opens_its_own_log_alone_and_never_once_it_is_over() {
+    fn replica_opens_only_its_own_log_and_never_after_retiring() {
         let (disk, directory) = (SimDisk::new(1), Path::new("/data"));
         disk.create_dir_all(directory).expect("there is room");
         disk.sync_dir(Path::new("/")).expect("there is room");
-        let group = GroupId::first(ShardId(3));
+        let group = GroupId::first_attempt(ShardId(3));
         let [first, second, third] = [1, 2, 3].map(|counter| ReplicaId::new(NodeId(4), counter));
         let found = || {
             disk.power_cut();
             let log_owners = LogOwners::open(&disk, directory).expect("it is whole");
-            [first, second, third].map(|replica| log_owners.find(group, replica))
+            [first, second, third].map(|replica| log_owners.ownership(group, replica))
         };
-        assert_eq!(found(), [Found::Own; 3], "nothing is there");
-        let note = |replica, is_over| {
+        assert_eq!(found(), [LogOwnership::Own; 3], "nothing is there");
+        let note = |replica, is_retired| {
             let mut log_owners = LogOwners::open(&disk, directory).expect("it is whole");
-            log_owners.held.insert(group, LogOwner { replica, is_over });
+            log_owners.owners.insert(group, LogOwner { replica, is_retired });
             log_owners.save(&disk, directory).expect("there is room");
         };
         note(second, false);
-        assert_eq!(found(), [Found::Newer, Found::Own, Found::Older]);
+        assert_eq!(found(), [LogOwnership::Newer, LogOwnership::Own, LogOwnership::Older]);
         note(second, true);
-        assert_eq!(found(), [Found::Newer, Found::Newer, Found::Older]);
+        assert_eq!(found(), [LogOwnership::Newer, LogOwnership::Newer, LogOwnership::Older]);
     }
 }

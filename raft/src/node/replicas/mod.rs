@@ -1,5 +1,5 @@
-//! The replicas on this node. [`Replicas`] owns them and their shared resources. Other parts look
-//! them up here; only [`crate::cluster::membership`] opens and closes them.
+//! The replicas on this node. [`LocalReplicas`] owns them and their shared resources. Other parts look
+//! them up here; only [`crate::cluster::decode_membership`] opens and closes them.
 //!
 //! Two replicas on one log would vote twice, so each group has a single opener: the holder of the
 //! join lock for the meta shard, and the task that follows the map for all others.
@@ -14,18 +14,18 @@ use steadfast_codec::types::{GroupId, NodeId, ReplicaId, ShardId};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, MissedTickBehavior, timeout_at};
 
-use super::api::Refusal;
-use super::context::Context;
-use super::within;
-use crate::replica::log_time::Samples;
-use crate::replica::network::Network;
+use super::api::RequestRefusal;
+use super::context::NodeContext;
+use super::is_age_within;
+use crate::replica::log_time::PeerClockSamples;
+use crate::replica::network::ReplicaNetwork;
 use crate::replica::snapshots::compaction::SnapshotQueue;
-use crate::replica::snapshots::{Found, OpenError, ShardSnapshots, fetch};
-use crate::replica::time::ShardTime;
-use crate::replica::write::capacity::Capacity;
-use crate::replica::write::pacer::Pacer;
-use crate::replica::{Parts, Shard, ShardError};
-use crate::transport::bootstrap::Claim;
+use crate::replica::snapshots::{RecoveredShardState, ShardRecoveryError, ShardSnapshots, fetch};
+use crate::replica::time::ShardClock;
+use crate::replica::write::capacity::NodeMemoryCapacity;
+use crate::replica::write::pacer::ProposalPacer;
+use crate::replica::{Shard, ShardOpenParams, ShardStartError};
+use crate::transport::bootstrap::BootstrapClaim;
 
 mod log_owners;
 mod memory;
@@ -37,74 +37,69 @@ pub(crate) use log_owners::LogOwners;
 const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The first pause before opening is retried after a disk error.
-const REOPEN_PAUSE_MIN: Duration = Duration::from_millis(500);
-const REOPEN_PAUSE_MAX: Duration = Duration::from_secs(15);
+const REOPEN_BACKOFF_MIN: Duration = Duration::from_millis(500);
+const REOPEN_BACKOFF_MAX: Duration = Duration::from_secs(15);
 
-/// Why a replica is not open.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NotOpen {
+pub(crate) enum OpenReplicaError {
     #[error(transparent)]
-    Storage(#[from] OpenError),
+    Storage(#[from] ShardRecoveryError),
     /// The log here is of a later replica of this node than the map has: a newer map will say so.
     #[error("the map is older than the log")]
-    OldMap,
+    StaleMap,
     /// Retrying would not help.
     #[error(
         "{0}; start the node again, and if that does not help, start a new one on an empty \
          directory and replace this one"
     )]
-    Shard(#[from] ShardError),
+    Shard(#[from] ShardStartError),
 }
 
-/// A replica that this node should have.
 #[derive(Clone, Debug)]
-pub(crate) struct Assignment {
+pub(crate) struct ReplicaAssignment {
     pub(crate) group: GroupId,
     pub(crate) me: ReplicaId,
-    /// All replicas of the group.
     pub(crate) replicas: Vec<ReplicaId>,
 }
 
-impl Assignment {
+impl ReplicaAssignment {
     /// Returns this node's place in the meta shard of the cluster that it was claimed for.
-    pub(crate) fn in_meta(claim: &Claim) -> Self {
+    pub(crate) fn for_meta_shard(claim: &BootstrapClaim) -> Self {
         Self {
-            group: GroupId::first(ShardId::META),
-            me: ReplicaId::in_meta(claim.node),
-            replicas: claim.nodes.iter().map(|(node, _)| ReplicaId::in_meta(*node)).collect(),
+            group: GroupId::first_attempt(ShardId::META),
+            me: ReplicaId::in_meta_shard(claim.node),
+            replicas: claim.nodes.iter().map(|(node, _)| ReplicaId::in_meta_shard(*node)).collect(),
         }
     }
 }
 
-/// The replicas on this node, and the resources that they share.
-pub(crate) struct Replicas {
-    ctx: Arc<Context>,
+pub(crate) struct LocalReplicas {
+    ctx: Arc<NodeContext>,
     shards: RwLock<BTreeMap<ShardId, Shard>>,
     /// Why replicas that should be here are not open.
     absent: Mutex<BTreeMap<ShardId, String>>,
     /// Locked while any log is erased.
     log_owners: tokio::sync::Mutex<LogOwners>,
-    /// Readings of the peers' clocks.
-    samples: Arc<Mutex<Samples>>,
+    clock_samples: Arc<Mutex<PeerClockSamples>>,
     reads_wait: Arc<Notify>,
-    pacer: Pacer,
+    pacer: ProposalPacer,
     /// A permit for each read that may run off the runtimes.
     long_reads: Arc<Semaphore>,
-    capacity: Capacity,
+    capacity: NodeMemoryCapacity,
     snapshot_queue: SnapshotQueue,
 }
 
-impl Replicas {
-    pub(crate) fn new(ctx: Arc<Context>, log_owners: LogOwners) -> Self {
+impl LocalReplicas {
+    pub(crate) fn new(ctx: Arc<NodeContext>, log_owners: LogOwners) -> Self {
         Self {
             shards: RwLock::default(),
             absent: Mutex::default(),
             log_owners: tokio::sync::Mutex::new(log_owners),
-            samples: Arc::default(),
+            clock_samples: Arc::default(),
             reads_wait: Arc::default(),
-            pacer: Pacer::default(),
+            pacer: ProposalPacer::default(),
             long_reads: Arc::new(Semaphore::new(limits::LONG_READS_MAX)),
-            capacity: Capacity::new(ctx.config.settings.memory_bytes_max),
+            capacity: NodeMemoryCapacity::new(ctx.config.settings.memory_bytes_max),
             snapshot_queue: SnapshotQueue::default(),
             ctx,
         }
@@ -114,7 +109,7 @@ impl Replicas {
         self.shards.read().unwrap_or_else(PoisonError::into_inner).get(&shard).cloned()
     }
 
-    pub(crate) fn of_group(&self, group: GroupId) -> Option<Shard> {
+    pub(crate) fn get_by_group(&self, group: GroupId) -> Option<Shard> {
         self.get(group.shard).filter(|shard| shard.group() == group)
     }
 
@@ -123,51 +118,49 @@ impl Replicas {
     }
 
     /// Returns the shards whose replicas should be here and are not open.
-    pub(crate) fn absent_shards(&self) -> Vec<ShardId> {
-        self.absent().keys().copied().collect()
+    pub(crate) fn unopened_shards(&self) -> Vec<ShardId> {
+        self.lock_unopened().keys().copied().collect()
     }
 
-    pub(crate) fn why_absent(&self, shard: ShardId) -> Option<String> {
-        self.absent().get(&shard).cloned()
+    pub(crate) fn why_unopened(&self, shard: ShardId) -> Option<String> {
+        self.lock_unopened().get(&shard).cloned()
     }
 
     /// Says why this node has no map to route by.
-    pub(crate) fn no_replica(&self) -> Refusal {
+    pub(crate) fn no_map_refusal(&self) -> RequestRefusal {
         let shard = ShardId::META;
         if self.ctx.tasks.is_stopping() {
-            return Refusal::Stopping { node: self.ctx.me() };
+            return RequestRefusal::Stopping { node: self.ctx.node_id() };
         }
-        let Some(member) = self.ctx.directory.member() else { return Refusal::NoCluster };
-        match self.why_absent(shard) {
-            Some(why) => Refusal::Halted { shard, node: member.node, why },
-            None => Refusal::Founding { shard },
+        let Some(member) = self.ctx.directory.member() else { return RequestRefusal::NoCluster };
+        match self.why_unopened(shard) {
+            Some(why) => RequestRefusal::Halted { shard, node: member.node, why },
+            None => RequestRefusal::Bootstrapping { shard },
         }
     }
 
     /// Returns the shards that hold keys, as far as the map is known.
-    pub(crate) fn data_shards(&self) -> Result<Vec<ShardId>, Refusal> {
-        let table = self.ctx.table();
+    pub(crate) fn data_shards(&self) -> Result<Vec<ShardId>, RequestRefusal> {
+        let table = self.ctx.routing_table();
         if !table.is_known() {
-            return Err(self.no_replica());
+            return Err(self.no_map_refusal());
         }
-        let shards = table.meta().shards().keys().copied();
+        let shards = table.cluster_map().shards().keys().copied();
         Ok(shards.filter(|shard| *shard != ShardId::META).collect())
     }
 
     /// Whether the replica leads and a quorum has confirmed that recently.
-    pub(crate) fn is_confirmed(&self, shard: &Shard) -> bool {
-        within(shard.confirmed_ms_ago(), 2 * self.ctx.config.settings.election_max)
+    pub(crate) fn is_confirmed_leader(&self, shard: &Shard) -> bool {
+        is_age_within(shard.confirmed_ms_ago(), 2 * self.ctx.config.settings.election_max)
     }
 
-    /// Waits until a replica has reads to confirm.
-    pub(crate) async fn reads_waiting(&self) {
+    pub(crate) async fn wait_for_pending_reads(&self) {
         self.reads_wait.notified().await;
     }
 
-    /// Records a reading of a peer's wall clock.
     pub(crate) fn observe_clock(&self, node: NodeId, wall_ms: u64) {
-        let mut samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
-        samples.observe(node, wall_ms, self.ctx.seams.clock.boottime());
+        let mut samples = self.clock_samples.lock().unwrap_or_else(PoisonError::into_inner);
+        samples.observe(node, wall_ms, self.ctx.io.clock.boottime());
     }
 
     /// Sends the heartbeats of all shards together, so that they take one write per peer.
@@ -176,15 +169,15 @@ impl Replicas {
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             beat.tick().await;
-            self.all().iter().for_each(Shard::beat);
+            self.all().iter().for_each(Shard::trigger_heartbeats);
         }
     }
 
     /// Waits until the outcome of every local proposal is known, or until `deadline`.
-    pub(crate) async fn settled(&self, deadline: Instant) {
+    pub(crate) async fn wait_for_proposals(&self, deadline: Instant) {
         let shards = self.all();
-        let running = shards.iter().filter(|shard| shard.halted().is_none());
-        if timeout_at(deadline, join_all(running.map(Shard::settled))).await.is_err() {
+        let running = shards.iter().filter(|shard| shard.halt_reason().is_none());
+        if timeout_at(deadline, join_all(running.map(Shard::wait_for_proposals))).await.is_err() {
             tracing::warn!("the outcome of some writes was unknown at shutdown");
         }
     }
@@ -199,35 +192,35 @@ impl Replicas {
 
     /// Opens a replica, with a peer's snapshot if necessary. Disk errors are retried while the map
     /// lists it here. `None`: it will not open.
-    pub(crate) async fn open_or_repair(&self, assignment: &Assignment) -> Option<Shard> {
-        let Assignment { group, me, .. } = *assignment;
-        let mut pause = REOPEN_PAUSE_MIN;
+    pub(crate) async fn open_or_repair(&self, assignment: &ReplicaAssignment) -> Option<Shard> {
+        let ReplicaAssignment { group, me, .. } = *assignment;
+        let mut pause = REOPEN_BACKOFF_MIN;
         loop {
-            let why = match self.open_once(assignment).await {
+            let why = match self.try_open_or_repair(assignment).await {
                 Ok(shard) => return Some(shard),
-                Err(NotOpen::Storage(OpenError::Io { source, .. })) => source.to_string(),
-                Err(error @ NotOpen::OldMap) => error.to_string(),
+                Err(OpenReplicaError::Storage(ShardRecoveryError::Io { source, .. })) => source.to_string(),
+                Err(error @ OpenReplicaError::StaleMap) => error.to_string(),
                 Err(error) => {
                     tracing::error!(%group, %error, "the replica cannot be opened");
-                    self.absent().insert(group.shard, format!("cannot be opened: {error}"));
+                    self.lock_unopened().insert(group.shard, format!("cannot be opened: {error}"));
                     return None;
                 }
             };
             tracing::warn!(%group, %why, "the replica cannot be opened yet");
             let note = format!("cannot be opened yet: {why}; check the disk; retrying");
-            self.absent().insert(group.shard, note);
-            if tokio::time::timeout(pause, self.ctx.until_unlisted(group, me)).await.is_ok() {
-                self.absent().remove(&group.shard);
+            self.lock_unopened().insert(group.shard, note);
+            if tokio::time::timeout(pause, self.ctx.wait_until_unlisted(group, me)).await.is_ok() {
+                self.lock_unopened().remove(&group.shard);
                 return None;
             }
-            pause = (2 * pause).min(REOPEN_PAUSE_MAX);
+            pause = (2 * pause).min(REOPEN_BACKOFF_MAX);
         }
     }
 
-    async fn open_once(&self, assignment: &Assignment) -> Result<Shard, NotOpen> {
+    async fn try_open_or_repair(&self, assignment: &ReplicaAssignment) -> Result<Shard, OpenReplicaError> {
         match self.open(assignment).await? {
             Some(shard) => Ok(shard),
-            None => self.repair(assignment).await,
+            None => self.repair_from_peer(assignment).await,
         }
     }
 
@@ -238,82 +231,80 @@ impl Replicas {
         self.shards.write().unwrap_or_else(PoisonError::into_inner).remove(&shard.group().shard);
     }
 
-    fn absent(&self) -> MutexGuard<'_, BTreeMap<ShardId, String>> {
+    fn lock_unopened(&self) -> MutexGuard<'_, BTreeMap<ShardId, String>> {
         self.absent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn insert(&self, shard: Shard) {
         let id = shard.group().shard;
-        self.absent().remove(&id);
+        self.lock_unopened().remove(&id);
         self.shards.write().unwrap_or_else(PoisonError::into_inner).insert(id, shard);
     }
 
     /// Fetches a snapshot from whichever peer has one, then opens the replica.
-    pub(crate) async fn repair(&self, assignment: &Assignment) -> Result<Shard, NotOpen> {
+    pub(crate) async fn repair_from_peer(&self, assignment: &ReplicaAssignment) -> Result<Shard, OpenReplicaError> {
         let group = assignment.group;
-        let log = self.ctx.directory.wal().group(group);
-        let snapshots =
-            ShardSnapshots::new(group, Arc::clone(&self.ctx.seams.snapshots), log.clone());
-        while group.shard == ShardId::META || self.ctx.table().lists(group, assignment.me) {
+        let log = self.ctx.directory.wal().group_log(group);
+        let snapshots = ShardSnapshots::new(group, Arc::clone(&self.ctx.io.snapshots), log.clone());
+        while group.shard == ShardId::META || self.ctx.routing_table().lists_replica(group, assignment.me) {
             for to in assignment.replicas.iter().filter(|replica| **replica != assignment.me) {
                 let Some(peer) = self.ctx.transport().peer(to.node()) else { continue };
-                match fetch::fetch(&snapshots, &peer, *to, log.state().purged).await {
+                match fetch::fetch_snapshot(&snapshots, &peer, *to, log.state().purged).await {
                     Ok(position) => {
-                        tracing::warn!(%group, %position, from = %peer.node(), "snapshot fetched");
+                        tracing::warn!(%group, %position, from = %peer.node_id(), "snapshot fetched");
                         if let Some(shard) = self.open(assignment).await? {
                             return Ok(shard);
                         }
                     }
                     Err(error) => {
-                        tracing::warn!(%group, from = %peer.node(), %error, "no snapshot yet");
+                        tracing::warn!(%group, from = %peer.node_id(), %error, "no snapshot yet");
                     }
                 }
             }
             tokio::time::sleep(REPAIR_INTERVAL).await;
         }
-        Err(NotOpen::OldMap)
+        Err(OpenReplicaError::StaleMap)
     }
 
     /// Opens a replica. `None`: its snapshots are gone.
-    pub(crate) async fn open(&self, assignment: &Assignment) -> Result<Option<Shard>, NotOpen> {
-        let Assignment { group, me, .. } = *assignment;
+    pub(crate) async fn open(&self, assignment: &ReplicaAssignment) -> Result<Option<Shard>, OpenReplicaError> {
+        let ReplicaAssignment { group, me, .. } = *assignment;
         // A node keeps one replica of the meta shard for life.
         if group.shard == ShardId::META {
-            return self.open_shard(assignment).await;
+            return self.open_with_own_log(assignment).await;
         }
         let is_own = self.begin_opening(group, me).await;
-        if !is_own.map_err(|source| OpenError::Io { group, source })? {
-            return Err(NotOpen::OldMap);
+        if !is_own.map_err(|source| ShardRecoveryError::Io { group, source })? {
+            return Err(OpenReplicaError::StaleMap);
         }
-        let opened = self.open_shard(assignment).await;
+        let opened = self.open_with_own_log(assignment).await;
         self.finish_opening(group).await;
         opened
     }
 
-    /// Opens a replica whose log is known to be its own.
-    async fn open_shard(&self, assignment: &Assignment) -> Result<Option<Shard>, NotOpen> {
-        let Assignment { group, me, .. } = *assignment;
+    async fn open_with_own_log(&self, assignment: &ReplicaAssignment) -> Result<Option<Shard>, OpenReplicaError> {
+        let ReplicaAssignment { group, me, .. } = *assignment;
         let wal = self.ctx.directory.wal();
-        let log = wal.group(group);
-        let store = Arc::clone(&self.ctx.seams.snapshots);
+        let log = wal.group_log(group);
+        let store = Arc::clone(&self.ctx.io.snapshots);
         let snapshots = ShardSnapshots::new(group, store, log.clone());
-        let content = match snapshots.open(&self.snapshot_queue).await? {
-            Found::Content(content) => *content,
-            Found::Missing => {
+        let content = match snapshots.recover(&self.snapshot_queue).await? {
+            RecoveredShardState::Content(content) => *content,
+            RecoveredShardState::SnapshotMissing => {
                 tracing::error!(%group, "no snapshot is readable and the earlier log is gone");
                 let why = "its snapshots cannot be read; one is being fetched from a peer";
-                self.absent().insert(group.shard, why.into());
+                self.lock_unopened().insert(group.shard, why.into());
                 return Ok(None);
             }
         };
-        let clock = Arc::clone(&self.ctx.seams.clock);
-        let time = ShardTime::new(me.node(), clock, Arc::clone(&self.samples));
+        let clock = Arc::clone(&self.ctx.io.clock);
+        let time = ShardClock::new(me.node(), clock, Arc::clone(&self.clock_samples));
         time.observe_applied(content.state.now());
         let directory = Arc::clone(&self.ctx.directory);
-        let condemn = Arc::new(move |node| directory.condemn(node));
-        let network = Network::new(self.ctx.transport().clone(), group, me, condemn);
-        let (time, pressure) = (Arc::new(time), wal.pressure());
-        let parts = Parts {
+        let condemn = Arc::new(move |node| directory.mark_peer_lost_data(node));
+        let network = ReplicaNetwork::new(self.ctx.transport().clone(), group, me, condemn);
+        let (time, pressure) = (Arc::new(time), wal.watch_snapshot_demand());
+        let parts = ShardOpenParams {
             group,
             me,
             timers: self.ctx.config.settings.timers(),
@@ -322,24 +313,24 @@ impl Replicas {
             content,
             network,
             time,
-            promised: self.ctx.directory.lease(),
+            longest_lease: self.ctx.directory.longest_lease(),
             reads_wait: Arc::clone(&self.reads_wait),
             pressure,
             pacer: self.pacer.clone(),
             long_reads: Arc::clone(&self.long_reads),
-            turns: self.snapshot_queue.clone(),
+            snapshot_queue: self.snapshot_queue.clone(),
             capacity: self.capacity.clone(),
-            history_bytes_max: self.ctx.table().history_bytes_max(),
+            history_bytes_max: self.ctx.routing_table().history_bytes_max(),
         };
         let (thread, opening) = (group.shard.0 as usize, Box::pin(Shard::open(parts)));
-        let shard = self.ctx.seams.threads.spawning_on(thread, opening).await?;
+        let shard = self.ctx.io.threads.with_spawn_thread(thread, opening).await?;
         self.insert(shard.clone());
         tracing::info!(%group, %me, "replica open");
         Ok(Some(shard))
     }
 
     #[cfg(test)]
-    pub(crate) fn queues(&self) -> (&SnapshotQueue, &Semaphore) {
+    pub(crate) fn snapshot_and_read_queues(&self) -> (&SnapshotQueue, &Semaphore) {
         (&self.snapshot_queue, &self.long_reads)
     }
 }

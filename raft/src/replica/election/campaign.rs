@@ -13,13 +13,13 @@
 //! - The campaign begins with a pre-vote. openraft does not start one while the lease this replica granted is
 //!   valid, and every voter rejects it while its own is. So this module does not shorten the time for which a
 //!   leader may serve lease reads.
-//! - A restarted replica waits for its [`RestartGuard`], as for any campaign.
+//! - A restarted replica waits for its [`RestartElectionGuard`], as for any campaign.
 //! - A leader that still has a quorum rejects the pre-vote too, and no replica's term changes.
 //! - A campaign is always allowed in Raft; its timing never matters for safety.
 //!
 //! # The restart guard
 //!
-//! The restart guard (D6) makes a replica honour the leases it granted before a crash.
+//! The restart guard (decision 13) makes a replica honour the leases it granted before a crash.
 //!
 //! A follower that accepts a leader's message neither votes for another node nor campaigns for one lease period.
 //! Lease reads rely on that. The promise is only in memory: a restarted follower would vote at once, and a new
@@ -45,26 +45,26 @@ use std::time::Duration;
 
 use openraft::Raft;
 use rand::RngExt;
-use steadfast_codec::types::{NodeId, Role, Vote};
+use steadfast_codec::types::{NodeId, ReplicaRole, Vote};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::mutant::Mutant;
 use crate::replica::Shard;
-use crate::replica::machine::Machine;
-use crate::replica::types::{self, Types};
+use crate::replica::machine::StateMachineAdapter;
+use crate::replica::types::{self, OpenraftTypeConfig};
 use crate::sys::runtime;
-use crate::transport::frame::{Reason, Refused};
-use crate::wal::GroupState;
+use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
+use crate::wal::GroupLogStatus;
 
 /// Retry interval of the preferred candidate: the next voter in order after the leader.
-const FIRST_INTERVAL_MS: Range<u64> = 20..45;
-/// Retry interval of the other voters, and their delay after the leader's lease. Simultaneous candidates split
-/// the vote, leaving no leader for another [`Timers::answer`](crate::replica::Timers::answer), so the preferred candidate
-/// gets time to win, if it can, before another starts.
-const OTHERS_INTERVAL_MS: Range<u64> = 75..150;
+const PREFERRED_RETRY_MS: Range<u64> = 20..45;
+/// Retry interval of the other voters, and their delay after the leader's lease. Simultaneous candidates split the
+/// vote, leaving no leader for another [`RaftTimers::reply_timeout`](crate::replica::RaftTimers::reply_timeout), so the
+/// preferred candidate gets time to win, if it can, before another starts.
+const OTHERS_RETRY_MS: Range<u64> = 75..150;
 
 /// Campaigns, while the leader seems to be gone, until the shard stops.
-pub async fn run(shard: Shard) {
+pub(crate) async fn run_fast_failover(shard: Shard) {
     loop {
         shard.inner.lost_leader.notified().await;
         shard.campaign_early().await;
@@ -72,8 +72,7 @@ pub async fn run(shard: Shard) {
 }
 
 impl Shard {
-    /// Notes that the process of the leader seems to be gone.
-    pub fn leader_lost(&self) {
+    pub(crate) fn notify_leader_lost(&self) {
         self.inner.lost_leader.notify_one();
     }
 
@@ -81,41 +80,41 @@ impl Shard {
     /// attempt based on the metrics or the log would queue there during the disk write, and then undo the
     /// election that had just begun. `None`: the shard has stopped.
     async fn current_vote(&self) -> Option<Vote> {
-        self.raft().with_raft_state(|state| types::vote(state.vote_ref())).await.ok()
+        self.raft().with_raft_state(|state| types::from_raft_vote(state.vote_ref())).await.ok()
     }
 
     /// Retries the pre-vote until there is another leader or the ordinary timeouts have taken over. Attempts
     /// before the leader's lease has run out do nothing.
     async fn campaign_early(&self) {
         let timers = self.inner.timers;
-        let patience = timers.election_max + timers.election_min;
+        let timeout = timers.election_max + timers.election_min;
         let Some(gone) = self.current_vote().await else { return };
-        let (mut seen, mut until) = (gone, Instant::now() + patience);
-        let mut election = timers.answer();
+        let (mut seen, mut until) = (gone, Instant::now() + timeout);
+        let mut election = timers.reply_timeout();
         let leader = gone.term.leader.node();
-        let interval_ms = interval_ms(&self.voters().concat(), leader, self.me().node());
-        if interval_ms != FIRST_INTERVAL_MS {
+        let interval_ms = campaign_interval_ms(&self.voter_sets().concat(), leader, self.replica_id().node());
+        if interval_ms != PREFERRED_RETRY_MS {
             sleep(timers.election_max).await;
         }
         while Instant::now() < until {
-            let pause = runtime::random().random_range(interval_ms.clone());
+            let pause = runtime::task_rng().random_range(interval_ms.clone());
             sleep(Duration::from_millis(pause)).await;
             let Some(vote) = self.current_vote().await else { return };
             let has_leader = vote != gone && vote.committed;
             // A learner cannot campaign.
-            if has_leader || self.halted().is_some() || self.role() == Role::Learner {
+            if has_leader || self.halt_reason().is_some() || self.role() == ReplicaRole::Learner {
                 return;
             }
             if vote != seen {
                 // Give the candidate (this replica or another) time to win, longer each time, as disks may be
                 // slow.
-                (seen, until) = (vote, Instant::now() + patience);
+                (seen, until) = (vote, Instant::now() + timeout);
                 sleep(election).await;
                 election *= 2;
                 continue;
             }
             // Honour any lease granted before the restart.
-            if self.check_guard().is_err() {
+            if self.check_restart_guard().is_err() {
                 continue;
             }
             if self.raft().trigger().elect(true).await.is_err() {
@@ -127,36 +126,34 @@ impl Shard {
 
 /// Returns a voter's retry interval after losing this leader. The order of candidates starts at the leader, so
 /// its shards do not all go to the same node.
-fn interval_ms(voters: &[NodeId], leader: NodeId, me: NodeId) -> Range<u64> {
+fn campaign_interval_ms(voters: &[NodeId], leader: NodeId, me: NodeId) -> Range<u64> {
     let others = || voters.iter().copied().filter(|voter| *voter != leader);
     let next = others().filter(|voter| leader < *voter).min().or_else(|| others().min());
-    if next == Some(me) { FIRST_INTERVAL_MS } else { OTHERS_INTERVAL_MS }
+    if next == Some(me) { PREFERRED_RETRY_MS } else { OTHERS_RETRY_MS }
 }
 
 /// Keeps a replica out of elections until its earlier leases expire.
 #[derive(Clone, Copy, Debug)]
-pub struct RestartGuard {
+pub(crate) struct RestartElectionGuard {
     until: Option<Instant>,
 }
 
-impl RestartGuard {
+impl RestartElectionGuard {
     /// Returns the guard of a replica that is being opened on a log in this state.
-    pub fn new(log: &GroupState, lease: Duration) -> Self {
+    pub(crate) fn new(log: &GroupLogStatus, lease: Duration) -> Self {
         let is_pristine = log.vote.is_none() && log.last.is_none() && log.purged.is_none();
-        let until =
-            (!is_pristine && !Mutant::NoRestartGuard.is_on()).then(|| Instant::now() + lease);
+        let until = (!is_pristine && !Mutant::NoRestartGuard.is_enabled()).then(|| Instant::now() + lease);
         #[cfg(test)]
-        let until = until.filter(|_| knob::guards());
+        let until = until.filter(|_| knob::is_guard_enabled());
         Self { until }
     }
 
     /// Whether the replica must not take part in elections yet.
-    pub fn is_up(self) -> bool {
+    pub(crate) fn is_active(self) -> bool {
         self.until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// Lets the replica campaign once the guard expires.
-    pub async fn lift(self, raft: Raft<Types, Machine>) {
+    pub(crate) async fn enable_elections_on_expiry(self, raft: Raft<OpenraftTypeConfig, StateMachineAdapter>) {
         if let Some(until) = self.until {
             sleep_until(until).await;
         }
@@ -166,11 +163,10 @@ impl RestartGuard {
 
 impl Shard {
     /// Rejects election requests while the guard is active.
-    pub fn check_guard(&self) -> Result<(), Refused> {
-        if self.inner.guard.is_up() {
-            let text =
-                format!("{} has just started; it stays out of elections for one lease", self.me());
-            return Err(Refused::new(Reason::NotNow, text));
+    pub(crate) fn check_restart_guard(&self) -> Result<(), PeerRequestRefusal> {
+        if self.inner.restart_guard.is_active() {
+            let text = format!("{} has just started; it stays out of elections for one lease", self.replica_id());
+            return Err(PeerRequestRefusal::new(PeerRefusalReason::NotNow, text));
         }
         Ok(())
     }
@@ -185,12 +181,12 @@ pub mod knob {
         static GUARDS: Cell<bool> = const { Cell::new(true) };
     }
 
-    pub(crate) fn guards() -> bool {
+    pub(crate) fn is_guard_enabled() -> bool {
         GUARDS.get()
     }
 
     /// Opens replicas with or without their guard, on this thread.
-    pub fn set_guards(on: bool) {
+    pub fn set_guard_enabled(on: bool) {
         GUARDS.set(on);
     }
 }
@@ -200,13 +196,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_follower_of_a_lost_leader_goes_ahead_of_the_others() {
+    fn one_follower_campaigns_first_after_the_leader_is_lost() {
         let voters = [3, 1, 2].map(NodeId);
         for (leader, next) in [(1, 2), (2, 3), (3, 1)] {
             for me in voters.into_iter().filter(|me| *me != NodeId(leader)) {
-                let interval = interval_ms(&voters, NodeId(leader), me);
-                let expected =
-                    if me == NodeId(next) { FIRST_INTERVAL_MS } else { OTHERS_INTERVAL_MS };
+                let interval = campaign_interval_ms(&voters, NodeId(leader), me);
+                let expected = if me == NodeId(next) { PREFERRED_RETRY_MS } else { OTHERS_RETRY_MS };
                 assert_eq!(interval, expected, "{me:?} after {leader}");
             }
         }

@@ -29,63 +29,57 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 use openraft::{Instant as _, ServerState};
 use steadfast_codec::limits;
-use steadfast_codec::types::{NodeId, ReplicaId, Role, Term};
+use steadfast_codec::types::{LeaderTerm, NodeId, ReplicaId, ReplicaRole};
 use tokio::time::{Instant, timeout_at};
 
 use crate::replica::Shard;
-use crate::replica::types::{self, RaftLogId, Types};
+use crate::replica::types::{self, OpenraftTypeConfig, RaftLogId};
 
-/// What a replica knows of its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Leadership {
-    /// Its Raft state.
+pub(crate) struct LeadershipView {
     pub state: ServerState,
     /// Who leads, as far as it knows.
     pub leader: Option<ReplicaId>,
-    /// Its term.
-    pub term: Term,
+    pub term: LeaderTerm,
 }
 
 impl Shard {
-    /// Returns what the replica knows of its group's leader.
-    pub fn leadership(&self) -> Leadership {
+    pub(crate) fn leadership(&self) -> LeadershipView {
         let metrics = self.inner.server_metrics.borrow_watched();
-        Leadership {
+        LeadershipView {
             state: metrics.state,
             leader: metrics.current_leader.map(ReplicaId),
-            term: types::vote(&metrics.vote).term,
+            term: types::from_raft_vote(&metrics.vote).term,
         }
     }
 
-    /// Returns what the replica is in its group.
-    pub fn role(&self) -> Role {
-        if self.halted().is_some() {
-            return Role::Halted;
+    pub(crate) fn role(&self) -> ReplicaRole {
+        if self.halt_reason().is_some() {
+            return ReplicaRole::Halted;
         }
         match self.leadership().state {
-            ServerState::Leader => Role::Leader,
-            ServerState::Follower => Role::Follower,
-            ServerState::Candidate => Role::Candidate,
-            ServerState::Learner => Role::Learner,
-            ServerState::Shutdown => Role::Halted,
+            ServerState::Leader => ReplicaRole::Leader,
+            ServerState::Follower => ReplicaRole::Follower,
+            ServerState::Candidate => ReplicaRole::Candidate,
+            ServerState::Learner => ReplicaRole::Learner,
+            ServerState::Shutdown => ReplicaRole::Halted,
         }
     }
 
     /// Returns the milliseconds since a majority last confirmed that this replica leads, if it does. A sole voter is
     /// its own majority and sends nothing to be acknowledged.
-    pub fn confirmed_ms_ago(&self) -> Option<u64> {
+    pub(crate) fn confirmed_ms_ago(&self) -> Option<u64> {
         let metrics = self.inner.metrics.borrow_watched();
-        let is_alone = voters(&metrics).iter().all(|set| *set == [self.me().node()]);
+        let is_alone = voter_sets_from_metrics(&metrics).iter().all(|set| *set == [self.replica_id().node()]);
         if is_alone && metrics.state == ServerState::Leader {
             return Some(0);
         }
-        let confirmed =
-            metrics.last_quorum_acked.filter(|_| metrics.state == ServerState::Leader)?;
+        let confirmed = metrics.last_quorum_acked.filter(|_| metrics.state == ServerState::Leader)?;
         Some(u64::try_from(confirmed.into_inner().elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
     /// Returns whether the replica here leads, as far as it knows.
-    pub fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         self.inner.metrics.borrow_watched().state == ServerState::Leader
     }
 
@@ -93,27 +87,27 @@ impl Shard {
     /// interval.
     ///
     /// Does not block: calls made while the replica is busy are coalesced.
-    pub fn beat(&self) {
-        let leads = self.leads();
+    pub(crate) fn trigger_heartbeats(&self) {
+        let leads = self.is_leader();
         if leads {
-            self.inner.beat.notify_one();
+            self.inner.heartbeat_due.notify_one();
         }
         // openraft's ticks only check whether an election is due, yet were most of an idle replica's cost. None is due
         // within `election_min` of a leader's message, and ticks resume before then.
         let heard = *self.inner.leader_heard.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_led = heard.is_some_and(|at| at.elapsed() < self.inner.timers.answer());
+        let is_led = heard.is_some_and(|at| at.elapsed() < self.inner.timers.reply_timeout());
         self.raft().runtime_config().tick(!leads && !is_led);
     }
 
     /// Records when a leader's message arrived that was not rejected for its term.
-    pub fn heard_from_leader(&self, at: Instant) {
+    pub(crate) fn record_leader_contact(&self, at: Instant) {
         *self.inner.leader_heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(at);
     }
 
     /// Forwards heartbeat triggers to openraft, until the replica stops.
-    pub(crate) async fn send_beats(self) {
+    pub(crate) async fn run_heartbeat_loop(self) {
         loop {
-            self.inner.beat.notified().await;
+            self.inner.heartbeat_due.notified().await;
             if self.inner.raft.trigger().heartbeat().await.is_err() {
                 return;
             }
@@ -121,12 +115,12 @@ impl Shard {
     }
 
     /// Waits until what [`Shard::leadership`] returns may have changed.
-    pub async fn leadership_changed(&self) {
-        self.leadership_changed_from(&self.leadership()).await;
+    pub(crate) async fn wait_leadership_change(&self) {
+        self.wait_leadership_change_from(&self.leadership()).await;
     }
 
     /// Waits until it differs from `before`: for callers that acted on that, which another thread may have changed.
-    pub async fn leadership_changed_from(&self, before: &Leadership) {
+    pub(crate) async fn wait_leadership_change_from(&self, before: &LeadershipView) {
         // The other channel changes with each entry and tick, so waiting on it burdens an idle shard.
         let mut metrics = self.inner.server_metrics.clone();
         while *before == self.leadership() {
@@ -138,89 +132,71 @@ impl Shard {
     }
 
     /// Returns the voters in effect: one set, or two while the membership is joint.
-    pub fn voters(&self) -> Vec<Vec<NodeId>> {
-        voters(&self.inner.metrics.borrow_watched())
+    pub(crate) fn voter_sets(&self) -> Vec<Vec<NodeId>> {
+        voter_sets_from_metrics(&self.inner.metrics.borrow_watched())
     }
 }
 
 /// Returns the nodes whose replicas vote: one set, or two while the membership is joint.
-pub(crate) fn voters(metrics: &RaftMetrics<Types>) -> Vec<Vec<NodeId>> {
+pub(crate) fn voter_sets_from_metrics(metrics: &RaftMetrics<OpenraftTypeConfig>) -> Vec<Vec<NodeId>> {
     let sets = metrics.membership_config.membership().get_joint_config();
     sets.iter().map(|set| set.iter().map(|&id| ReplicaId(id).node()).collect()).collect()
 }
 
 /// A follower or learner, as its leader knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Follower {
-    /// Which replica.
+pub(crate) struct FollowerProgress {
     pub replica: ReplicaId,
-    /// Whether it votes.
-    pub votes: bool,
+    pub is_voter: bool,
     /// How many entries it lags, by its last reply.
     pub lag_entries: u64,
     /// Age of the newest leader message that it acknowledged. `None`: none yet.
-    pub answered: Option<Duration>,
+    pub last_ack_age: Option<Duration>,
 }
 
-impl Follower {
+impl FollowerProgress {
     /// Whether it is nearly caught up.
-    pub fn is_caught_up(&self) -> bool {
+    pub(crate) fn is_caught_up(&self) -> bool {
         self.lag_entries <= limits::TRANSFER_LAG_ENTRIES_MAX
     }
 }
 
-/// Why leadership was not transferred.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TransferFailure {
+pub(crate) enum LocalTransferError {
     /// The replica here does not lead. Nothing was done.
     #[error("the replica here does not lead")]
     NotLeader,
     /// The members are being changed. Nothing was done.
     #[error("the voters are being changed")]
-    Joint,
+    JointConsensus,
     /// The node has no replica that votes. Nothing was done.
-    #[error("{} has no vote in it; {} have", .node, list(.voters))]
+    #[error("{} has no vote in it; {} have", .node, format_node_list(.voters))]
     NotVoter {
-        /// The node.
         node: NodeId,
         /// Those who vote.
         voters: Vec<NodeId>,
     },
-    /// The replica has not answered for a while. Nothing was done.
+    /// The replica has not responded for a while. Nothing was done.
     #[error("{node} has not answered lately")]
-    Unreachable {
-        /// Its node.
-        node: NodeId,
-    },
+    Unreachable { node: NodeId },
     /// The replica lags too far behind. Nothing was done.
-    #[error(
-        "{node} lacks {entries} entries; at most {} may be missing",
-        limits::TRANSFER_LAG_ENTRIES_MAX
-    )]
-    Lags {
-        /// Its node.
-        node: NodeId,
-        /// How many.
-        entries: u64,
-    },
-    /// The target did not become leader in time.
-    #[error("{node} was asked to lead and does not; {}", leads(*.leader))]
+    #[error("{node} lacks {entries} entries; at most {} may be missing", limits::TRANSFER_LAG_ENTRIES_MAX)]
+    Lagging { node: NodeId, entries: u64 },
+    #[error("{node} was asked to lead and does not; {}", describe_leader(*.leader))]
     TimedOut {
-        /// The node that was to lead.
         node: NodeId,
         /// Who leads, as far as is known here.
         leader: Option<NodeId>,
     },
-    /// The replica here stopped.
     #[error("the replica here has stopped")]
     Halted,
 }
 
-fn list(nodes: &[NodeId]) -> String {
+fn format_node_list(nodes: &[NodeId]) -> String {
     nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-fn leads(leader: Option<NodeId>) -> String {
+fn describe_leader(leader: Option<NodeId>) -> String {
     leader.map_or_else(|| "who leads is unknown".to_owned(), |leader| format!("{leader} leads"))
 }
 
@@ -228,36 +204,33 @@ impl Shard {
     /// Transfers leadership to `node` if it is caught up. Does nothing if it already leads.
     ///
     /// Proposals pause until the transfer succeeds or fails.
-    pub async fn transfer_to(
-        &self,
-        node: NodeId,
-        deadline: Instant,
-    ) -> Result<(), TransferFailure> {
-        let follower = self.candidate(node)?;
-        if let Some(Follower { lag_entries, .. }) = follower.filter(|it| !it.is_caught_up()) {
-            return Err(TransferFailure::Lags { node, entries: lag_entries });
+    pub(crate) async fn transfer_leadership(&self, node: NodeId, deadline: Instant) -> Result<(), LocalTransferError> {
+        let follower = self.transfer_candidate(node)?;
+        if let Some(FollowerProgress { lag_entries, .. }) = follower.filter(|it| !it.is_caught_up()) {
+            return Err(LocalTransferError::Lagging { node, entries: lag_entries });
         }
-        self.hand_to(node, deadline).await
+        self.hand_over_leadership(node, deadline).await
     }
 
-    /// Like [`Shard::transfer_to`], but the target may have to catch up first: for a leader that is leaving anyway.
-    pub async fn hand_to(&self, node: NodeId, deadline: Instant) -> Result<(), TransferFailure> {
-        let Some(Follower { replica, .. }) = self.candidate(node)? else { return Ok(()) };
+    /// Like [`Shard::transfer_leadership`], but the target may have to catch up first: for a leader that is leaving
+    /// anyway.
+    pub(crate) async fn hand_over_leadership(&self, node: NodeId, deadline: Instant) -> Result<(), LocalTransferError> {
+        let Some(FollowerProgress { replica, .. }) = self.transfer_candidate(node)? else { return Ok(()) };
         if self.raft().trigger().transfer_leader(replica.0).await.is_err() {
-            return Err(TransferFailure::Halted);
+            return Err(LocalTransferError::Halted);
         }
         let settled = deadline.min(Instant::now() + 2 * self.inner.timers.election_max);
         // The result shows in who leads.
-        drop(timeout_at(settled, self.led_by_another()).await);
+        drop(timeout_at(settled, self.wait_for_other_leader()).await);
         let leader = self.leadership().leader;
         if leader == Some(replica) {
             return Ok(());
         }
-        Err(TransferFailure::TimedOut { node, leader: leader.map(ReplicaId::node) })
+        Err(LocalTransferError::TimedOut { node, leader: leader.map(ReplicaId::node) })
     }
 
     /// Returns the other replicas, if this one leads.
-    pub fn followers(&self) -> Option<Vec<Follower>> {
+    pub(crate) fn followers(&self) -> Option<Vec<FollowerProgress>> {
         let metrics = self.inner.metrics.borrow_watched();
         let replication = metrics.replication.as_ref()?;
         let end = |last: Option<u64>| last.map_or(0, |index| index + 1);
@@ -267,49 +240,46 @@ impl Shard {
             let answered = (*metrics.heartbeat.as_ref()?.get(id)?)?;
             Some(openraft::Instant::elapsed(&answered.into_inner()))
         };
-        let follower = |(&id, matched): (&u64, &Option<RaftLogId>)| Follower {
+        let follower = |(&id, matched): (&u64, &Option<RaftLogId>)| FollowerProgress {
             replica: ReplicaId(id),
-            votes: voters.contains(&id),
-            lag_entries: end(metrics.last_log_index)
-                .saturating_sub(end(matched.as_ref().map(|matched| matched.index))),
-            answered: answered(&id),
+            is_voter: voters.contains(&id),
+            lag_entries: end(metrics.last_log_index).saturating_sub(end(matched.as_ref().map(|matched| matched.index))),
+            last_ack_age: answered(&id),
         };
-        Some(replication.iter().filter(|(id, _)| **id != self.me().0).map(follower).collect())
+        Some(replication.iter().filter(|(id, _)| **id != self.replica_id().0).map(follower).collect())
     }
 
-    /// Whether a follower has answered lately.
-    pub fn answers(&self, follower: &Follower) -> bool {
-        follower.answered.is_some_and(|age| age <= self.inner.timers.election_max)
+    pub(crate) fn is_follower_responsive(&self, follower: &FollowerProgress) -> bool {
+        follower.last_ack_age.is_some_and(|age| age <= self.inner.timers.election_max)
     }
 
     /// Returns the replica of `node`, if it could be asked to lead, or `None` if it leads.
-    fn candidate(&self, node: NodeId) -> Result<Option<Follower>, TransferFailure> {
-        if self.halted().is_some() {
-            return Err(TransferFailure::Halted);
+    fn transfer_candidate(&self, node: NodeId) -> Result<Option<FollowerProgress>, LocalTransferError> {
+        if self.halt_reason().is_some() {
+            return Err(LocalTransferError::Halted);
         }
-        let Some(followers) = self.followers().filter(|_| self.leads()) else {
-            return Err(TransferFailure::NotLeader);
+        let Some(followers) = self.followers().filter(|_| self.is_leader()) else {
+            return Err(LocalTransferError::NotLeader);
         };
-        let voters = match &self.voters()[..] {
+        let voters = match &self.voter_sets()[..] {
             [voters] => voters.clone(),
-            _joint => return Err(TransferFailure::Joint),
+            _joint => return Err(LocalTransferError::JointConsensus),
         };
         if !voters.contains(&node) {
-            return Err(TransferFailure::NotVoter { node, voters });
+            return Err(LocalTransferError::NotVoter { node, voters });
         }
-        if self.me().node() == node {
+        if self.replica_id().node() == node {
             return Ok(None);
         }
-        let follower = followers.into_iter().find(|it| it.votes && it.replica.node() == node);
-        let answering = follower.filter(|follower| self.answers(follower));
-        answering.map(Some).ok_or(TransferFailure::Unreachable { node })
+        let follower = followers.into_iter().find(|it| it.is_voter && it.replica.node() == node);
+        let answering = follower.filter(|follower| self.is_follower_responsive(follower));
+        answering.map(Some).ok_or(LocalTransferError::Unreachable { node })
     }
 
-    /// Waits until another replica leads.
-    async fn led_by_another(&self) {
+    async fn wait_for_other_leader(&self) {
         let mut seen = self.leadership();
-        while seen.leader.is_none_or(|leader| leader == self.me()) {
-            self.leadership_changed_from(&seen).await;
+        while seen.leader.is_none_or(|leader| leader == self.replica_id()) {
+            self.wait_leadership_change_from(&seen).await;
             seen = self.leadership();
         }
     }

@@ -8,41 +8,41 @@
 
 use bytes::{Buf, Bytes};
 use steadfast_codec::types::{Key, LogPosition, Revision};
-use steadfast_codec::{DecodeError, Encode, Sink, Source, layout, limits};
-use steadfast_state::keyspace::event::{Effect, Event};
+use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, layout, limits};
+use steadfast_state::keyspace::event::{KeyEffect, KeyEvent};
 
 /// Bytes of a record before its operation.
 const RECORD_HEAD_BYTES: usize = 24;
 
 /// All effects, by their number on the wire.
-pub(super) const EFFECTS: [Effect; 8] = [
-    Effect::Put { created: false, new_deadline: false },
-    Effect::Put { created: true, new_deadline: false },
-    Effect::Put { created: false, new_deadline: true },
-    Effect::Put { created: true, new_deadline: true },
-    Effect::Deleted,
-    Effect::Emptied,
-    Effect::Expired,
-    Effect::Evicted,
+pub(super) const EFFECTS: [KeyEffect; 8] = [
+    KeyEffect::Put { created: false, new_deadline: false },
+    KeyEffect::Put { created: true, new_deadline: false },
+    KeyEffect::Put { created: false, new_deadline: true },
+    KeyEffect::Put { created: true, new_deadline: true },
+    KeyEffect::Deleted,
+    KeyEffect::Emptied,
+    KeyEffect::Expired,
+    KeyEffect::Evicted,
 ];
 
 /// A position in a shard's events, the same on every replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Cursor {
+pub struct EventCursor {
     /// The log entry.
     pub index: u64,
     /// How many of its events come before.
     pub offset: u32,
 }
 
-impl Cursor {
+impl EventCursor {
     /// Returns the cursor after all events of the entry at `index`.
-    pub fn after_entry(index: u64) -> Self {
+    pub(crate) fn after_entry(index: u64) -> Self {
         Self { index: index + 1, offset: 0 }
     }
 
     /// Returns the cursor after all that a state has applied.
-    pub fn after(applied: Option<LogPosition>) -> Self {
+    pub(crate) fn after_applied(applied: Option<LogPosition>) -> Self {
         applied.map_or_else(Self::default, |applied| Self::after_entry(applied.index))
     }
 
@@ -51,64 +51,60 @@ impl Cursor {
     }
 }
 
-layout!(struct Cursor { index, offset });
+layout!(struct EventCursor { index, offset });
 
 /// All matching events between two cursors.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Page {
-    /// Where it starts.
-    pub start: Cursor,
+pub struct EventPage {
+    pub start: EventCursor,
     /// Where the next page starts.
-    pub end: Cursor,
+    pub end: EventCursor,
     pub(super) records: Bytes,
 }
 
-impl Page {
+impl EventPage {
     /// Returns the page that starts and ends at `cursor`.
-    pub fn empty(cursor: Cursor) -> Self {
+    pub(crate) fn empty(cursor: EventCursor) -> Self {
         Self { start: cursor, end: cursor, records: Bytes::new() }
     }
 
-    /// Whether it has no events.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.records.is_empty()
     }
 
     /// Whether it ended because of its size, so that more is likely to follow.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         limits::HISTORY_PAGE_BYTES <= self.records.len()
     }
 
     /// Removes the first event, and moves the start past it.
-    pub fn pop(&mut self) -> Option<Event> {
+    pub(crate) fn pop(&mut self) -> Option<KeyEvent> {
         self.try_pop().expect("pages are validated when they are decoded")
     }
 
-    fn try_pop(&mut self) -> Result<Option<Event>, DecodeError> {
+    fn try_pop(&mut self) -> Result<Option<KeyEvent>, DecodeError> {
         if self.is_empty() {
             return Ok(None);
         }
-        let record = Record::take(&mut &self.records[..])?;
+        let record = EncodedEventRef::decode_next(&mut &self.records[..])?;
         if !(self.start..self.end).contains(&record.cursor) {
             return Err(DecodeError::invalid("an event out of order"));
         }
-        let (event, length) = (record.event()?, record.bytes.len());
+        let (event, length) = (record.to_event()?, record.bytes.len());
         self.start = record.cursor.next();
         self.records.advance(length);
         Ok(Some(event))
     }
 
-    /// Encodes it.
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         (self.start, self.end).put(&mut out);
         out.extend_from_slice(&self.records);
         out.into()
     }
 
-    /// Decodes and validates one.
-    pub fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
-        let (start, end): (Cursor, Cursor) = bytes.read()?;
+    pub(crate) fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
+        let (start, end): (EventCursor, EventCursor) = bytes.read()?;
         if end < start {
             return Err(DecodeError::invalid("a page that ends before it starts"));
         }
@@ -120,8 +116,8 @@ impl Page {
 }
 
 /// An encoded event, which can be filtered without allocating.
-pub(super) struct Record<'a> {
-    pub(super) cursor: Cursor,
+pub(super) struct EncodedEventRef<'a> {
+    pub(super) cursor: EventCursor,
     revision: Revision,
     effect: u8,
     operation: &'a [u8],
@@ -130,44 +126,40 @@ pub(super) struct Record<'a> {
     pub(super) bytes: &'a [u8],
 }
 
-impl<'a> Record<'a> {
-    pub(super) fn take(input: &mut &'a [u8]) -> Result<Self, DecodeError> {
+impl<'a> EncodedEventRef<'a> {
+    pub(super) fn decode_next(input: &mut &'a [u8]) -> Result<Self, DecodeError> {
         let mut head = *input;
-        let (cursor, revision, effect, operation_bytes, key_bytes): (_, _, _, u8, u16) =
-            head.read()?;
+        let (cursor, revision, effect, operation_bytes, key_bytes): (_, _, _, u8, u16) = head.read()?;
         let operation_bytes = usize::from(operation_bytes);
         let length = RECORD_HEAD_BYTES + operation_bytes + usize::from(key_bytes);
-        let bytes =
-            input.split_off(..length).ok_or_else(|| DecodeError::invalid("a truncated event"))?;
+        let bytes = input.split_off(..length).ok_or_else(|| DecodeError::invalid("a truncated event"))?;
         let (operation, key) = bytes[RECORD_HEAD_BYTES..].split_at(operation_bytes);
         Ok(Self { cursor, revision, effect, operation, key, bytes })
     }
 
-    fn event(&self) -> Result<Event, DecodeError> {
+    fn to_event(&self) -> Result<KeyEvent, DecodeError> {
         let key = Key::try_from(Bytes::copy_from_slice(self.key));
         let effect = EFFECTS.get(usize::from(self.effect));
         let operation = String::from_utf8(self.operation.to_vec());
-        Ok(Event {
+        Ok(KeyEvent {
             key: key.map_err(|error| DecodeError::Invalid(error.to_string()))?,
-            effect: *effect
-                .ok_or_else(|| DecodeError::Invalid(format!("effect {}", self.effect)))?,
+            effect: *effect.ok_or_else(|| DecodeError::Invalid(format!("effect {}", self.effect)))?,
             operation: operation.map_err(|error| DecodeError::Invalid(error.to_string()))?.into(),
             revision: self.revision,
         })
     }
 }
 
-pub(super) fn record_bytes(event: &Event) -> usize {
+pub(super) fn encoded_event_bytes(event: &KeyEvent) -> usize {
     RECORD_HEAD_BYTES + event.operation.len() + event.key.as_bytes().len()
 }
 
-pub(super) fn put_record(out: &mut Vec<u8>, cursor: Cursor, event: &Event) {
+pub(super) fn encode_event(out: &mut Vec<u8>, cursor: EventCursor, event: &KeyEvent) {
     let effect = (0..).zip(EFFECTS).find(|(_, effect)| *effect == event.effect);
     let effect: u8 = effect.expect("all effects are listed").0;
-    let operation_bytes =
-        u8::try_from(event.operation.len()).expect("names of operations are short");
+    let operation_bytes = u8::try_from(event.operation.len()).expect("names of operations are short");
     (cursor, event.revision, effect, operation_bytes).put(out);
-    out.len16(event.key.as_bytes().len());
+    out.put_len16(event.key.as_bytes().len());
     out.extend_from_slice(event.operation.as_bytes());
     out.extend_from_slice(event.key.as_bytes());
 }

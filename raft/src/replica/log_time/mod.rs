@@ -1,4 +1,4 @@
-//! Log time (D5): the timestamps that leaders put on entries and report.
+//! Log time (decision 5): the timestamps that leaders put on entries and report.
 //!
 //! No clock is read here: callers pass the readings of their [`crate::sys::clock::Clock`].
 //!
@@ -14,7 +14,7 @@
 //! ```
 //!
 //! Once a second, nodes send each other one message with their wall clock and each shard's log
-//! time. [`Samples`] keeps the wall clocks, shared by all shards of a node; [`LogClock`] keeps the
+//! time. [`PeerClockSamples`] keeps the wall clocks, shared by all shards of a node; [`LogClock`] keeps the
 //! log time of one shard.
 //!
 //! # Invariants
@@ -48,17 +48,16 @@ mod model;
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Log time may run slower or faster than time itself by one part in this many.
-const SLEW: u32 = 20;
+const SLEW_DIVISOR: u32 = 20;
 
-/// The latest wall clock samples from a node's peers.
 #[derive(Clone, Debug, Default)]
-pub struct Samples {
-    /// At most one for each node heard of in the last [`SAMPLE_AGE_MAX`].
-    heard: BTreeMap<NodeId, Sample>,
+pub(crate) struct PeerClockSamples {
+    /// At most one per node that reported in the last [`SAMPLE_AGE_MAX`].
+    by_peer: BTreeMap<NodeId, PeerClockSample>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Sample {
+struct PeerClockSample {
     wall_ms: u64,
     /// This node's boottime at receipt.
     at: Duration,
@@ -66,7 +65,7 @@ struct Sample {
 
 /// The log time of one shard, as one process knows it.
 #[derive(Clone, Debug)]
-pub struct LogClock {
+pub(crate) struct LogClock {
     /// The highest log time seen, as time since the Unix epoch. Finer than [`LogTime`]: a clock
     /// that is read more than once in a millisecond must not lose the rest each time.
     last: Duration,
@@ -76,20 +75,18 @@ pub struct LogClock {
     has_time: bool,
 }
 
-impl Samples {
+impl PeerClockSamples {
     /// Records the wall clock that `peer` just reported.
-    pub fn observe(&mut self, peer: NodeId, wall_ms: u64, boottime: Duration) {
-        self.heard.retain(|_, sample| sample.is_fresh(boottime));
-        self.heard.insert(peer, Sample { wall_ms, at: boottime });
+    pub(crate) fn observe(&mut self, peer: NodeId, wall_ms: u64, boottime: Duration) {
+        self.by_peer.retain(|_, sample| sample.is_fresh(boottime));
+        self.by_peer.insert(peer, PeerClockSample { wall_ms, at: boottime });
     }
 
-    /// Returns the lower median of the wall clocks of a majority of the voters, as of now.
-    ///
-    /// In a joint membership there are two sets of voters. Each must have a majority of fresh
-    /// clocks, this node's own among them where it is a voter; the answer is the lower of their
-    /// medians, since a key that lives too long is better than one that dies too soon. `None` if a
-    /// majority is missing.
-    pub fn lower_median(
+    /// Returns the lower median of the wall clocks of a majority of the voters, as of now.  In a joint membership there
+    /// are two sets of voters. Each must have a majority of fresh clocks, this node's own among them where it is a
+    /// voter; the result is the lower of their medians, since a key that lives too long is better than one that dies
+    /// too soon. `None` if a majority is missing.
+    pub(crate) fn lower_median(
         &self,
         voters: &[Vec<NodeId>],
         me: NodeId,
@@ -97,7 +94,7 @@ impl Samples {
         boottime: Duration,
     ) -> Option<u64> {
         let clock = |node: &NodeId| {
-            if *node == me { Some(own_wall_ms) } else { self.heard.get(node)?.wall_ms_at(boottime) }
+            if *node == me { Some(own_wall_ms) } else { self.by_peer.get(node)?.wall_ms_at(boottime) }
         };
         let medians = voters.iter().map(|set| {
             let mut clocks: Vec<u64> = set.iter().filter_map(clock).collect();
@@ -110,7 +107,7 @@ impl Samples {
     }
 }
 
-impl Sample {
+impl PeerClockSample {
     fn is_fresh(&self, boottime: Duration) -> bool {
         boottime.saturating_sub(self.at) <= SAMPLE_AGE_MAX
     }
@@ -118,26 +115,26 @@ impl Sample {
     /// Returns what the peer's clock shows by now, if the sample is fresh.
     fn wall_ms_at(&self, boottime: Duration) -> Option<u64> {
         let age = boottime.saturating_sub(self.at);
-        self.is_fresh(boottime).then(|| self.wall_ms.saturating_add(log_time(age).0))
+        self.is_fresh(boottime).then(|| self.wall_ms.saturating_add(to_log_time(age).0))
     }
 }
 
 impl LogClock {
     /// Returns the clock of a process that has just started and knows no log time.
-    pub fn new(boottime: Duration) -> Self {
+    pub(crate) fn new(boottime: Duration) -> Self {
         Self { last: Duration::ZERO, seen: boottime, has_time: false }
     }
 
     /// Notes the stamp of an entry that was just applied, or the time of a state that was loaded.
     /// Its age is unknown.
-    pub fn observe_applied(&mut self, stamp: LogTime, boottime: Duration) {
-        self.raise(stamp, boottime);
+    pub(crate) fn observe_applied(&mut self, stamp: LogTime, boottime: Duration) {
+        self.advance_to(stamp, boottime);
     }
 
-    /// Records the log time that a peer just sent. Call it before [`Samples::observe`] of the same
+    /// Records the log time that a peer just sent. Call it before [`PeerClockSamples::observe`] of the same
     /// message.
-    pub fn observe_received(&mut self, log_time: LogTime, boottime: Duration) {
-        self.raise(log_time, boottime);
+    pub(crate) fn observe_received(&mut self, log_time: LogTime, boottime: Duration) {
+        self.advance_to(log_time, boottime);
         self.has_time = true;
     }
 
@@ -145,9 +142,9 @@ impl LogClock {
     ///
     /// `None`: the process has no log time yet, and no majority of clocks to take it from. It must
     /// not propose; within a second it hears from a majority, or soon stops leading.
-    pub fn stamp(&mut self, boottime: Duration, median: Option<u64>) -> Option<LogTime> {
-        let lower = self.lower(boottime);
-        let upper = if self.has_time { self.upper(boottime) } else { Duration::MAX };
+    pub(crate) fn next_stamp(&mut self, boottime: Duration, median: Option<u64>) -> Option<LogTime> {
+        let lower = self.lower_limit(boottime);
+        let upper = if self.has_time { self.upper_limit(boottime) } else { Duration::MAX };
         self.last = match median {
             Some(wall_ms) => Duration::from_millis(wall_ms).clamp(lower, upper),
             None if self.has_time => lower,
@@ -155,25 +152,25 @@ impl LogClock {
         };
         self.seen = self.seen.max(boottime);
         self.has_time = true;
-        Some(log_time(self.last))
+        Some(to_log_time(self.last))
     }
 
     /// Returns the log time to report to peers, if this process has one: `last + e`.
     ///
     /// A reported time counts as computed. Otherwise this process could stamp below what it has
     /// reported, and peers would push it forward again, past deadlines it had just set.
-    pub fn tell(&mut self, boottime: Duration) -> Option<LogTime> {
+    pub(crate) fn time_to_report(&mut self, boottime: Duration) -> Option<LogTime> {
         if !self.has_time {
             return None;
         }
         self.last = self.last.saturating_add(self.elapsed(boottime));
         self.seen = self.seen.max(boottime);
-        Some(log_time(self.last))
+        Some(to_log_time(self.last))
     }
 
     /// Adopts a log time if it is above the lower line; one below it is stale.
-    fn raise(&mut self, log_time: LogTime, boottime: Duration) {
-        let lower = self.lower(boottime);
+    fn advance_to(&mut self, log_time: LogTime, boottime: Duration) {
+        let lower = self.lower_limit(boottime);
         let heard = Duration::from_millis(log_time.0);
         if lower < heard || !self.has_time {
             self.last = lower.max(heard);
@@ -186,18 +183,18 @@ impl LogClock {
     }
 
     /// Without log time, `e` only says how long ago a stamp was replayed, so it does not count.
-    fn lower(&self, boottime: Duration) -> Duration {
+    fn lower_limit(&self, boottime: Duration) -> Duration {
         let elapsed = if self.has_time { self.elapsed(boottime) } else { Duration::ZERO };
-        self.last.saturating_add(elapsed - elapsed / SLEW)
+        self.last.saturating_add(elapsed - elapsed / SLEW_DIVISOR)
     }
 
-    fn upper(&self, boottime: Duration) -> Duration {
+    fn upper_limit(&self, boottime: Duration) -> Duration {
         let elapsed = self.elapsed(boottime);
-        self.last.saturating_add(elapsed.saturating_add(elapsed / SLEW))
+        self.last.saturating_add(elapsed.saturating_add(elapsed / SLEW_DIVISOR))
     }
 }
 
-fn log_time(since_epoch: Duration) -> LogTime {
+fn to_log_time(since_epoch: Duration) -> LogTime {
     LogTime(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
 }
 
@@ -213,58 +210,58 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    fn nodes(ids: &[u32]) -> Vec<NodeId> {
+    fn node_ids(ids: &[u32]) -> Vec<NodeId> {
         ids.iter().copied().map(NodeId).collect()
     }
 
     /// Checks the median that node 1 finds at 10 s, its own clock showing 500, with these samples,
     /// received at 10 s, of nodes 2, 3, ...
     #[track_caller]
-    fn check_median(voters: &[&[u32]], heard: &[u64], median: Option<u64>) {
-        let mut samples = Samples::default();
+    fn assert_median(voters: &[&[u32]], heard: &[u64], median: Option<u64>) {
+        let mut samples = PeerClockSamples::default();
         for (node, wall_ms) in (2..).zip(heard) {
             samples.observe(NodeId(node), *wall_ms, ms(10_000));
         }
-        let voters: Vec<_> = voters.iter().map(|set| nodes(set)).collect();
+        let voters: Vec<_> = voters.iter().map(|set| node_ids(set)).collect();
         assert_eq!(samples.lower_median(&voters, ME, 500, ms(10_000)), median);
     }
 
     #[test]
-    fn the_median_is_the_lower_one_of_a_majority() {
-        check_median(&[&[1]], &[], Some(500));
-        check_median(&[&[1, 2]], &[], None);
-        check_median(&[&[1, 2]], &[700], Some(500));
-        check_median(&[&[1, 2]], &[300], Some(300));
-        check_median(&[&[1, 2, 3]], &[], None);
-        check_median(&[&[1, 2, 3]], &[700], Some(500));
-        check_median(&[&[1, 2, 3]], &[700, 600], Some(600));
-        check_median(&[&[1, 2, 3, 4]], &[700], None);
-        check_median(&[&[1, 2, 3, 4]], &[700, 600], Some(600));
-        check_median(&[&[1, 2, 3, 4, 5]], &[700, 600], Some(600));
+    fn clock_median_is_the_lower_median_of_a_majority() {
+        assert_median(&[&[1]], &[], Some(500));
+        assert_median(&[&[1, 2]], &[], None);
+        assert_median(&[&[1, 2]], &[700], Some(500));
+        assert_median(&[&[1, 2]], &[300], Some(300));
+        assert_median(&[&[1, 2, 3]], &[], None);
+        assert_median(&[&[1, 2, 3]], &[700], Some(500));
+        assert_median(&[&[1, 2, 3]], &[700, 600], Some(600));
+        assert_median(&[&[1, 2, 3, 4]], &[700], None);
+        assert_median(&[&[1, 2, 3, 4]], &[700, 600], Some(600));
+        assert_median(&[&[1, 2, 3, 4, 5]], &[700, 600], Some(600));
     }
 
     #[test]
-    fn only_voters_count() {
-        check_median(&[&[1, 2, 3]], &[300, 400, 900, 900], Some(400));
-        check_median(&[&[1, 4, 5]], &[300, 400], None);
+    fn only_voters_clocks_count_for_the_median() {
+        assert_median(&[&[1, 2, 3]], &[300, 400, 900, 900], Some(400));
+        assert_median(&[&[1, 4, 5]], &[300, 400], None);
         // A leader that is no longer a voter does not count, and needs a majority of the others.
-        check_median(&[&[2, 3, 4]], &[300, 400], Some(300));
-        check_median(&[&[2, 3, 4]], &[300], None);
+        assert_median(&[&[2, 3, 4]], &[300, 400], Some(300));
+        assert_median(&[&[2, 3, 4]], &[300], None);
     }
 
     #[test]
     fn both_sets_of_a_joint_membership_need_a_majority() {
-        check_median(&[&[1, 2, 3], &[3, 4, 5]], &[700, 600], None);
-        check_median(&[&[1, 2, 3], &[3, 4, 5]], &[700, 600, 900], Some(600));
-        check_median(&[&[1, 2, 3], &[3, 4, 5]], &[700, 400, 300], Some(300));
-        check_median(&[&[1], &[1, 2, 3]], &[], None);
+        assert_median(&[&[1, 2, 3], &[3, 4, 5]], &[700, 600], None);
+        assert_median(&[&[1, 2, 3], &[3, 4, 5]], &[700, 600, 900], Some(600));
+        assert_median(&[&[1, 2, 3], &[3, 4, 5]], &[700, 400, 300], Some(300));
+        assert_median(&[&[1], &[1, 2, 3]], &[], None);
     }
 
     #[test]
-    fn a_sample_runs_on_and_goes_stale() {
-        let mut samples = Samples::default();
+    fn clock_sample_advances_with_time_and_expires() {
+        let mut samples = PeerClockSamples::default();
         samples.observe(NodeId(2), 1_000, ms(10_000));
-        let median_at = |boottime| samples.lower_median(&[nodes(&[2])], ME, 0, boottime);
+        let median_at = |boottime| samples.lower_median(&[node_ids(&[2])], ME, 0, boottime);
         assert_eq!(median_at(ms(10_700)), Some(1_700));
         assert_eq!(median_at(ms(15_000)), Some(6_000));
         assert_eq!(median_at(ms(15_001)), None);
@@ -272,121 +269,121 @@ mod tests {
 
     #[test]
     fn only_fresh_samples_are_kept() {
-        let mut samples = Samples::default();
+        let mut samples = PeerClockSamples::default();
         for node in 2..1_000 {
             samples.observe(NodeId(node), 0, ms(1_000 * u64::from(node)));
         }
-        assert_eq!(samples.heard.len(), 6);
+        assert_eq!(samples.by_peer.len(), 6);
     }
 
     /// Returns a clock that has log time 1,000 as of boottime 0.
-    fn started() -> LogClock {
+    fn started_clock() -> LogClock {
         let mut clock = LogClock::new(ms(0));
-        assert_eq!(clock.stamp(ms(0), Some(1_000)), Some(LogTime(1_000)));
+        assert_eq!(clock.next_stamp(ms(0), Some(1_000)), Some(LogTime(1_000)));
         clock
     }
 
     #[test]
     fn a_new_cluster_takes_its_first_time_from_a_majority() {
         let mut clock = LogClock::new(ms(5));
-        assert_eq!(clock.stamp(ms(10), None), None);
-        assert_eq!(clock.tell(ms(10)), None);
+        assert_eq!(clock.next_stamp(ms(10), None), None);
+        assert_eq!(clock.time_to_report(ms(10)), None);
         let now = 1_700_000_000_000;
-        assert_eq!(clock.stamp(ms(20), Some(now)), Some(LogTime(now)));
-        assert_eq!(clock.tell(ms(30)), Some(LogTime(now + 10)));
+        assert_eq!(clock.next_stamp(ms(20), Some(now)), Some(LogTime(now)));
+        assert_eq!(clock.time_to_report(ms(30)), Some(LogTime(now + 10)));
     }
 
     #[test]
-    fn stamps_stay_between_the_two_lines() {
-        assert_eq!(started().stamp(ms(100), Some(1_098)), Some(LogTime(1_098)));
-        assert_eq!(started().stamp(ms(100), Some(5_000)), Some(LogTime(1_105)));
-        assert_eq!(started().stamp(ms(100), Some(0)), Some(LogTime(1_095)));
-        assert_eq!(started().stamp(ms(100), None), Some(LogTime(1_095)));
+    fn stamps_stay_within_the_slew_limits() {
+        assert_eq!(started_clock().next_stamp(ms(100), Some(1_098)), Some(LogTime(1_098)));
+        assert_eq!(started_clock().next_stamp(ms(100), Some(5_000)), Some(LogTime(1_105)));
+        assert_eq!(started_clock().next_stamp(ms(100), Some(0)), Some(LogTime(1_095)));
+        assert_eq!(started_clock().next_stamp(ms(100), None), Some(LogTime(1_095)));
     }
 
     #[test]
-    fn the_first_stamp_alone_may_jump() {
+    fn only_the_first_stamp_may_jump() {
         let mut clock = LogClock::new(ms(0));
         clock.observe_applied(LogTime(1_000), ms(0));
-        assert_eq!(clock.tell(ms(0)), None, "what was replayed is no log time to tell");
-        assert_eq!(clock.stamp(ms(100), None), None);
-        assert_eq!(clock.stamp(ms(100), Some(9_000)), Some(LogTime(9_000)));
-        assert_eq!(clock.stamp(ms(200), Some(99_000)), Some(LogTime(9_105)));
+        assert_eq!(clock.time_to_report(ms(0)), None, "what was replayed is no log time to tell");
+        assert_eq!(clock.next_stamp(ms(100), None), None);
+        assert_eq!(clock.next_stamp(ms(100), Some(9_000)), Some(LogTime(9_000)));
+        assert_eq!(clock.next_stamp(ms(200), Some(99_000)), Some(LogTime(9_105)));
     }
 
     #[test]
-    fn even_the_first_stamp_is_not_below_what_was_replayed() {
+    fn first_stamp_is_not_below_replayed_time() {
         let mut clock = LogClock::new(ms(0));
         clock.observe_applied(LogTime(1_000), ms(0));
-        assert_eq!(clock.stamp(ms(100), Some(7)), Some(LogTime(1_000)));
+        assert_eq!(clock.next_stamp(ms(100), Some(7)), Some(LogTime(1_000)));
     }
 
     #[test]
-    fn what_was_replayed_yields_to_the_first_time_received() {
+    fn first_received_time_overrides_replayed_time() {
         let mut clock = LogClock::new(ms(0));
         clock.observe_applied(LogTime(1_000), ms(0));
         clock.observe_received(LogTime(1_200), ms(60_000));
-        assert_eq!(clock.stamp(ms(60_000), None), Some(LogTime(1_200)));
+        assert_eq!(clock.next_stamp(ms(60_000), None), Some(LogTime(1_200)));
 
         let mut clock = LogClock::new(ms(0));
         clock.observe_applied(LogTime(1_000), ms(0));
         clock.observe_received(LogTime(900), ms(60_000));
-        assert_eq!(clock.stamp(ms(60_100), None), Some(LogTime(1_095)));
+        assert_eq!(clock.next_stamp(ms(60_100), None), Some(LogTime(1_095)));
     }
 
     #[test]
-    fn who_received_log_time_does_not_jump() {
+    fn clock_does_not_jump_after_receiving_log_time() {
         let mut clock = LogClock::new(ms(0));
         clock.observe_received(LogTime(1_000), ms(0));
-        assert_eq!(clock.stamp(ms(100), Some(9_000)), Some(LogTime(1_105)));
+        assert_eq!(clock.next_stamp(ms(100), Some(9_000)), Some(LogTime(1_105)));
         // Replay after that changes nothing.
         clock.observe_applied(LogTime(500), ms(200));
-        assert_eq!(clock.stamp(ms(200), None), Some(LogTime(1_200)));
+        assert_eq!(clock.next_stamp(ms(200), None), Some(LogTime(1_200)));
     }
 
     #[test]
-    fn no_stamp_is_below_what_was_told() {
-        let mut clock = started();
-        assert_eq!(clock.tell(ms(1_000)), Some(LogTime(2_000)));
-        assert_eq!(clock.stamp(ms(1_000), Some(0)), Some(LogTime(2_000)));
-        assert_eq!(clock.stamp(ms(2_000), Some(0)), Some(LogTime(2_950)));
+    fn no_stamp_is_below_a_time_reported_to_peers() {
+        let mut clock = started_clock();
+        assert_eq!(clock.time_to_report(ms(1_000)), Some(LogTime(2_000)));
+        assert_eq!(clock.next_stamp(ms(1_000), Some(0)), Some(LogTime(2_000)));
+        assert_eq!(clock.next_stamp(ms(2_000), Some(0)), Some(LogTime(2_950)));
     }
 
     #[test]
-    fn what_is_heard_late_does_not_hold_the_time_back() {
-        let mut clock = started();
+    fn delayed_observations_do_not_hold_log_time_back() {
+        let mut clock = started_clock();
         clock.observe_applied(LogTime(1_500), ms(60_000));
-        assert_eq!(clock.stamp(ms(60_000), None), Some(LogTime(58_000)));
+        assert_eq!(clock.next_stamp(ms(60_000), None), Some(LogTime(58_000)));
         clock.observe_received(LogTime(58_001), ms(60_000));
-        assert_eq!(clock.stamp(ms(60_000), None), Some(LogTime(58_001)));
+        assert_eq!(clock.next_stamp(ms(60_000), None), Some(LogTime(58_001)));
         clock.observe_applied(LogTime(70_000), ms(60_000));
-        assert_eq!(clock.stamp(ms(60_100), None), Some(LogTime(70_095)));
+        assert_eq!(clock.next_stamp(ms(60_100), None), Some(LogTime(70_095)));
     }
 
     #[test]
     fn reading_the_time_often_does_not_slow_it() {
-        let mut clock = started();
+        let mut clock = started_clock();
         for us in (0..1_000_000).step_by(100) {
-            clock.stamp(Duration::from_micros(us), Some(0));
+            clock.next_stamp(Duration::from_micros(us), Some(0));
         }
-        assert_eq!(clock.stamp(ms(1_000), Some(0)), Some(LogTime(1_950)));
+        assert_eq!(clock.next_stamp(ms(1_000), Some(0)), Some(LogTime(1_950)));
     }
 
     #[test]
-    fn a_reading_of_the_past_does_not_turn_time_back() {
-        let mut clock = started();
-        assert_eq!(clock.stamp(ms(100), None), Some(LogTime(1_095)));
-        assert_eq!(clock.stamp(ms(50), None), Some(LogTime(1_095)));
-        assert_eq!(clock.stamp(ms(200), None), Some(LogTime(1_190)));
+    fn earlier_boottime_does_not_move_log_time_back() {
+        let mut clock = started_clock();
+        assert_eq!(clock.next_stamp(ms(100), None), Some(LogTime(1_095)));
+        assert_eq!(clock.next_stamp(ms(50), None), Some(LogTime(1_095)));
+        assert_eq!(clock.next_stamp(ms(200), None), Some(LogTime(1_190)));
     }
 
     #[test]
-    fn the_end_of_time_is_no_panic() {
+    fn maximum_log_time_does_not_overflow() {
         let mut clock = LogClock::new(ms(0));
         clock.observe_received(LogTime(u64::MAX), ms(0));
         let end = Some(LogTime(u64::MAX));
-        assert_eq!(clock.tell(Duration::MAX), end);
-        assert_eq!(clock.stamp(Duration::MAX, Some(u64::MAX)), end);
-        assert_eq!(clock.stamp(Duration::MAX, None), end);
+        assert_eq!(clock.time_to_report(Duration::MAX), end);
+        assert_eq!(clock.next_stamp(Duration::MAX, Some(u64::MAX)), end);
+        assert_eq!(clock.next_stamp(Duration::MAX, None), end);
     }
 }

@@ -8,88 +8,91 @@ use openraft::errors::{RPCError, StreamingError, Unreachable};
 use openraft::network::RPCTypes;
 use openraft::raft::SnapshotResponse;
 use rand::RngExt;
-use steadfast_codec::Format;
-use steadfast_codec::limits::{CHUNK_ANSWER_TIMEOUT, CHUNKS_INFLIGHT_MAX, INSTALL_ANSWER_TIMEOUT};
+use steadfast_codec::FieldFormat;
+use steadfast_codec::limits::{CHUNK_RESPONSE_TIMEOUT, CHUNKS_INFLIGHT_MAX, INSTALL_RESPONSE_TIMEOUT};
 
-use super::{Route, malformed, unanswered, unreachable};
-use crate::replica::rpc::Rpc;
+use super::{ReplicaLink, malformed_reply_error, no_response_error, unreachable_error};
+use crate::replica::rpc::RaftWireFormat;
 use crate::replica::rpc::messages::{
-    SnapshotBegin, SnapshotChunk, SnapshotFinish, decode_answer, encode_request,
+    SnapshotBeginRequest, SnapshotChunkRequest, SnapshotFinishRequest, decode_response, encode_request,
 };
 use crate::replica::snapshots::snapshot_data::SnapshotData;
-use crate::replica::types::{RaftVote, Types};
+use crate::replica::types::{OpenraftTypeConfig, RaftVote};
 use crate::snapshot::SnapshotError;
 use crate::sys::runtime;
-use crate::transport::frame::Kind;
-use crate::transport::link::{NotSent, Waiting};
+use crate::transport::frame::PeerRequestKind;
+use crate::transport::link::{PendingPeerResponse, RequestNotSent};
 use crate::transport::peer::SnapshotLink;
 
 /// Sends `snapshot` and returns the reply of the replica that installed it.
-pub(super) async fn send(
-    route: &Route,
+pub(super) async fn send_snapshot(
+    route: &ReplicaLink,
     vote: RaftVote,
     snapshot: &SnapshotData,
-) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+) -> Result<SnapshotResponse<OpenraftTypeConfig>, StreamingError<OpenraftTypeConfig>> {
     let node = route.to.node();
     let peer = route.network.transport.peer(node);
-    let peer = peer.ok_or_else(|| unreachable(&NotSent::NotConnected { node }))?;
-    let link = peer.connect_for_snapshot().await.map_err(|error| unreachable(&error))?;
-    let transfer = runtime::random().random();
-    let transfer = Transfer { route, link, transfer };
-    let begin =
-        SnapshotBegin { transfer: transfer.transfer, vote, manifest: snapshot.manifest().clone() };
-    let waiting = transfer.ask(Kind::SnapshotBegin, &begin)?;
-    let () = transfer.answer(waiting, CHUNK_ANSWER_TIMEOUT).await?;
-    transfer.chunks(snapshot).await?;
-    let finish = SnapshotFinish { transfer: transfer.transfer };
-    let waiting = transfer.ask(Kind::SnapshotFinish, &finish)?;
-    Ok(transfer.answer(waiting, INSTALL_ANSWER_TIMEOUT).await?)
+    let peer = peer.ok_or_else(|| unreachable_error(&RequestNotSent::NotConnected { node }))?;
+    let link = peer.connect_for_snapshot().await.map_err(|error| unreachable_error(&error))?;
+    let transfer = runtime::task_rng().random();
+    let transfer = OutgoingSnapshotTransfer { route, link, transfer };
+    let begin = SnapshotBeginRequest { transfer: transfer.transfer, vote, manifest: snapshot.manifest().clone() };
+    let waiting = transfer.send_request(PeerRequestKind::SnapshotBegin, &begin)?;
+    let () = transfer.await_response(waiting, CHUNK_RESPONSE_TIMEOUT).await?;
+    transfer.send_chunks(snapshot).await?;
+    let finish = SnapshotFinishRequest { transfer: transfer.transfer };
+    let waiting = transfer.send_request(PeerRequestKind::SnapshotFinish, &finish)?;
+    Ok(transfer.await_response(waiting, INSTALL_RESPONSE_TIMEOUT).await?)
 }
 
-struct Transfer<'a> {
-    route: &'a Route,
+struct OutgoingSnapshotTransfer<'a> {
+    route: &'a ReplicaLink,
     link: SnapshotLink,
     transfer: u64,
 }
 
-impl Transfer<'_> {
-    fn ask<M>(&self, kind: Kind, message: &M) -> Result<Waiting, RPCError<Types>>
+impl OutgoingSnapshotTransfer<'_> {
+    fn send_request<M>(
+        &self,
+        kind: PeerRequestKind,
+        message: &M,
+    ) -> Result<PendingPeerResponse, RPCError<OpenraftTypeConfig>>
     where
-        Rpc: Format<M>,
+        RaftWireFormat: FieldFormat<M>,
     {
         let body = encode_request(self.route.to, message);
         let sent = self.link.request(kind, self.route.network.group, body);
-        sent.map_err(|error| unreachable(&error))
+        sent.map_err(|error| unreachable_error(&error))
     }
 
-    async fn answer<A>(
+    async fn await_response<A>(
         &self,
-        waiting: Waiting,
+        waiting: PendingPeerResponse,
         reply_timeout: Duration,
-    ) -> Result<A, RPCError<Types>>
+    ) -> Result<A, RPCError<OpenraftTypeConfig>>
     where
-        Rpc: Format<A>,
+        RaftWireFormat: FieldFormat<A>,
     {
-        let answer = tokio::time::timeout(reply_timeout, waiting).await;
-        let late = |_late| self.route.late(RPCTypes::InstallSnapshot, reply_timeout);
-        let body: Bytes = answer.map_err(late)?.map_err(unanswered)?;
-        decode_answer(body).map_err(malformed)
+        let response = tokio::time::timeout(reply_timeout, waiting).await;
+        let late = |_late| self.route.timeout_error(RPCTypes::InstallSnapshot, reply_timeout);
+        let body: Bytes = response.map_err(late)?.map_err(no_response_error)?;
+        decode_response(body).map_err(malformed_reply_error)
     }
 
     /// Sends all chunks, a few at a time.
-    async fn chunks(&self, snapshot: &SnapshotData) -> Result<(), StreamingError<Types>> {
-        let mut answers = FuturesOrdered::new();
+    async fn send_chunks(&self, snapshot: &SnapshotData) -> Result<(), StreamingError<OpenraftTypeConfig>> {
+        let mut responses = FuturesOrdered::new();
         for number in 0..snapshot.manifest().chunks {
-            if CHUNKS_INFLIGHT_MAX <= answers.len() {
-                answers.next().await.unwrap_or(Ok(()))?;
+            if CHUNKS_INFLIGHT_MAX <= responses.len() {
+                responses.next().await.unwrap_or(Ok(()))?;
             }
-            let bytes = snapshot.chunk(number).await.map_err(|error| unreadable(&error))?;
-            let chunk = SnapshotChunk { transfer: self.transfer, number, bytes };
-            let waiting = self.ask(Kind::SnapshotChunk, &chunk)?;
-            answers.push_back(self.answer::<()>(waiting, CHUNK_ANSWER_TIMEOUT));
+            let bytes = snapshot.read_chunk(number).await.map_err(|error| unreadable_snapshot_error(&error))?;
+            let chunk = SnapshotChunkRequest { transfer: self.transfer, number, bytes };
+            let waiting = self.send_request(PeerRequestKind::SnapshotChunk, &chunk)?;
+            responses.push_back(self.await_response::<()>(waiting, CHUNK_RESPONSE_TIMEOUT));
         }
-        while let Some(answer) = answers.next().await {
-            answer?;
+        while let Some(response) = responses.next().await {
+            response?;
         }
         Ok(())
     }
@@ -97,7 +100,7 @@ impl Transfer<'_> {
 
 /// Returns the error for a locally unreadable snapshot. The replica stays leader: its state is in
 /// memory, and the next snapshot replaces this one.
-fn unreadable(error: &SnapshotError) -> StreamingError<Types> {
+fn unreadable_snapshot_error(error: &SnapshotError) -> StreamingError<OpenraftTypeConfig> {
     tracing::error!(%error, "a snapshot cannot be read; the next one will be sent instead");
     StreamingError::Unreachable(Unreachable::new(error))
 }

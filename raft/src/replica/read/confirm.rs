@@ -1,4 +1,4 @@
-//! The quorum check for linearizable reads (D6): its conditions, which bypass openraft's core on both
+//! The quorum check for linearizable reads (decision 13): its conditions, which bypass openraft's core on both
 //! sides.
 //!
 //! ```text
@@ -34,12 +34,12 @@ use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use steadfast_codec::types::{NodeId, ReplicaId, Vote};
 
-use crate::replica::network::Moment;
+use crate::replica::network::OrderedInstant;
 use crate::replica::{Shard, types};
 
 /// A leader's request that its voters confirm its vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct QuorumCheck {
+pub(crate) struct QuorumCheck {
     /// The vote that it leads with.
     pub vote: Vote,
     /// Who must confirm it: a majority of each set.
@@ -50,25 +50,25 @@ pub struct QuorumCheck {
 
 impl Shard {
     /// Returns the check to send to the peers. `None`: this replica cannot be confirmed this way.
-    pub fn quorum_check(&self) -> Option<QuorumCheck> {
-        if self.halted().is_some() {
+    pub(crate) fn quorum_check(&self) -> Option<QuorumCheck> {
+        if self.halt_reason().is_some() {
             return None;
         }
         let stored = self.log().state().vote?;
         let applied = self.content().position?;
         let metrics = self.inner.metrics.borrow_watched();
-        let leads = metrics.state == ServerState::Leader && types::vote(&metrics.vote) == stored;
-        let own = stored.committed && stored.term.leader == self.me();
+        let leads = metrics.state == ServerState::Leader && types::from_raft_vote(&metrics.vote) == stored;
+        let own = stored.committed && stored.term.leader == self.replica_id();
         if !leads || !own || applied.term != stored.term {
             return None;
         }
         let sets = metrics.membership_config.membership().get_joint_config();
         let voters = sets.iter().map(|set| set.iter().copied().map(ReplicaId).collect()).collect();
-        Some(QuorumCheck { vote: stored, voters, confirmed_by: BTreeSet::from([self.me()]) })
+        Some(QuorumCheck { vote: stored, voters, confirmed_by: BTreeSet::from([self.replica_id()]) })
     }
 
     /// Returns whether this replica is its own majority, and so needs no round.
-    pub(crate) fn confirms_itself(&self) -> bool {
+    pub(crate) fn is_sole_voter(&self) -> bool {
         let metrics = self.inner.server_metrics.borrow_watched();
         let sets = metrics.membership_config.membership().get_joint_config();
         let is_alone = sets.iter().all(|set| set.len() == 1);
@@ -78,67 +78,65 @@ impl Shard {
 
     /// Returns whether a majority has acknowledged a message from this replica that was sent after a
     /// moment accepted by `counts`.
-    pub fn is_followed(&self, counts: impl Fn(Moment) -> bool) -> bool {
+    pub(crate) fn has_quorum_ack_since(&self, counts: impl Fn(OrderedInstant) -> bool) -> bool {
         let Some(mut quorum_check) = self.quorum_check() else { return false };
-        for voter in quorum_check.others(self.me()) {
-            if self.inner.network.support().newest(voter, quorum_check.vote).is_some_and(&counts) {
-                quorum_check.confirm(voter);
+        for voter in quorum_check.other_voters(self.replica_id()) {
+            if self.inner.network.ack_times().newest_ack(voter, quorum_check.vote).is_some_and(&counts) {
+                quorum_check.add_confirmation(voter);
             }
         }
         quorum_check.is_confirmed()
     }
 
     /// Returns whether the replica `to` is this one and has voted for nobody above `vote`.
-    pub fn confirms(&self, to: ReplicaId, vote: Vote) -> bool {
+    pub(crate) fn confirms_vote(&self, to: ReplicaId, vote: Vote) -> bool {
         let stored = self.log().state().vote;
-        to == self.me() && self.halted().is_none() && stored.is_some_and(|stored| stored <= vote)
+        to == self.replica_id() && self.halt_reason().is_none() && stored.is_some_and(|stored| stored <= vote)
     }
 }
 
 impl QuorumCheck {
-    /// Returns the other voters.
-    pub fn others(&self, me: ReplicaId) -> BTreeSet<ReplicaId> {
+    pub(crate) fn other_voters(&self, me: ReplicaId) -> BTreeSet<ReplicaId> {
         self.voters.iter().flatten().copied().filter(|&voter| voter != me).collect()
     }
 
     /// Returns whether this node's confirmation would complete the quorum.
-    pub fn needs_only(&self, node: NodeId) -> bool {
+    pub(crate) fn is_completed_by(&self, node: NodeId) -> bool {
         let counts = |voter: &&ReplicaId| voter.node() == node || self.confirmed_by.contains(voter);
         self.voters.iter().all(|set| set.len() / 2 < set.iter().filter(counts).count())
     }
 
-    /// Counts a voter.
-    pub fn confirm(&mut self, voter: ReplicaId) {
+    pub(crate) fn add_confirmation(&mut self, voter: ReplicaId) {
         self.confirmed_by.insert(voter);
     }
 
     /// Returns whether a majority of each set of voters has confirmed it.
-    pub fn is_confirmed(&self) -> bool {
+    pub(crate) fn is_confirmed(&self) -> bool {
         self.voters.iter().all(|set| set.len() / 2 < set.intersection(&self.confirmed_by).count())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use steadfast_codec::types::{NodeId, Term};
+    use steadfast_codec::types::{LeaderTerm, NodeId};
 
     use super::*;
 
-    fn replica(node: u32) -> ReplicaId {
+    fn replica_id(node: u32) -> ReplicaId {
         ReplicaId::new(NodeId(node), 1)
     }
 
     fn quorum_check(sets: &[&[u32]], confirmed_by: &[u32]) -> QuorumCheck {
-        let set = |nodes: &[u32]| nodes.iter().copied().map(replica).collect();
+        let set = |nodes: &[u32]| nodes.iter().copied().map(replica_id).collect();
         QuorumCheck {
-            vote: Vote { term: Term { number: 1, leader: replica(1) }, committed: true },
+            vote: Vote { term: LeaderTerm { number: 1, leader: replica_id(1) }, committed: true },
             voters: sets.iter().map(|nodes| set(nodes)).collect(),
             confirmed_by: set(confirmed_by),
         }
     }
 
     #[test]
-    fn a_majority_of_each_set_confirms() {
+    fn quorum_check_needs_a_majority_of_each_voter_set() {
         for (sets, by, expected) in [
             (&[&[1, 2, 3][..]][..], &[1][..], false),
             (&[&[1, 2, 3]], &[1, 3], true),

@@ -1,4 +1,4 @@
-//! Lease reads (D6): a leader recently acknowledged by a majority needs no quorum check.
+//! Lease reads (decision 13): a leader recently acknowledged by a majority needs no quorum check.
 //!
 //! A follower that accepts a leader's message grants it a lease, during which it neither votes for
 //! another node nor campaigns. So once a majority has acknowledged messages sent at `t`, no other
@@ -23,7 +23,7 @@
 //!    goes through openraft, in message order: a leader that has named a successor refuses
 //!    permanently from then on.
 //! 6. *An acknowledgement counts for the message that it answers.* openraft's clock may run ahead of
-//!    that, so ours must agree: see [`crate::replica::network::AckTimes`].
+//!    that, so ours must agree: see [`crate::replica::network::FollowerAckTimes`].
 //!
 //! Where the lease cannot be established, the read falls back to a full quorum check. Drift beyond 2 and hidden pauses
 //! go undetected.
@@ -34,105 +34,99 @@ use std::time::Duration;
 use openraft::LinearizerOption;
 use tokio::time::Instant;
 
-use super::shared_answer::SharedAnswers;
+use super::coalesce::CoalescingReceiver;
 use crate::mutant::Mutant;
 use crate::replica::Shard;
 use crate::sys::clock::Clock;
 
 /// Two clocks read in sequence give an inexact difference. A suspension this short is well within the
 /// remaining third of the lease.
-const SLEEP_UNSEEN_MAX: Duration = Duration::from_millis(2);
+const SUSPEND_TOLERANCE: Duration = Duration::from_millis(2);
 
-/// Tells whether the machine was suspended.
 #[derive(Debug)]
 pub struct SuspendDetector {
     clock: Arc<dyn Clock>,
-    seen: Mutex<Seen>,
+    seen: Mutex<SuspendMeasurement>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Seen {
+struct SuspendMeasurement {
     /// Boottime less monotonic time: the time spent suspended.
-    slept: Duration,
+    suspended: Duration,
     /// When that was measured.
     at: Instant,
 }
 
 impl SuspendDetector {
-    /// Starts to watch.
-    pub fn new(clock: Arc<dyn Clock>) -> Self {
-        let seen = Seen { slept: slept(&*clock), at: Instant::now() };
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
+        let seen = SuspendMeasurement { suspended: total_suspended_time(&*clock), at: Instant::now() };
         Self { clock, seen: Mutex::new(seen) }
     }
 
     /// Returns an instant since which the machine has not been suspended.
-    pub fn since(&self) -> Instant {
-        let slept = slept(&*self.clock);
+    pub(crate) fn awake_since(&self) -> Instant {
+        let suspended = total_suspended_time(&*self.clock);
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        if SLEEP_UNSEEN_MAX < seen.slept.abs_diff(slept) {
-            *seen = Seen { slept, at: Instant::now() };
+        if SUSPEND_TOLERANCE < seen.suspended.abs_diff(suspended) {
+            *seen = SuspendMeasurement { suspended, at: Instant::now() };
         }
         seen.at
     }
 }
 
-fn slept(clock: &dyn Clock) -> Duration {
+fn total_suspended_time(clock: &dyn Clock) -> Duration {
     let monotonic = clock.monotonic();
     clock.boottime().saturating_sub(monotonic)
 }
 
-/// Checks the lease of a replica.
 #[derive(Debug)]
-pub struct Lease {
-    /// Whose lease.
+pub struct LeaderLeaseChecker {
     pub shard: Shard,
-    /// Detects whether the lease clock was suspended.
-    pub wakefulness: SuspendDetector,
+    pub suspend_detector: SuspendDetector,
 }
 
-impl Lease {
+impl LeaderLeaseChecker {
     /// Answers lease checks until the shard stops. If the lease holds, the local state reflects every
     /// write acknowledged before the check.
-    pub async fn run(self, mut asked: SharedAnswers<bool>) {
-        while let Some(waiting) = asked.next().await {
-            let holds = self.holds().await;
-            waiting.answer(&holds);
+    pub(crate) async fn run(self, mut asked: CoalescingReceiver<bool>) {
+        while let Some(waiting) = asked.next_batch().await {
+            let holds = self.is_lease_valid().await;
+            waiting.respond_all(&holds);
         }
     }
 
-    async fn holds(&self) -> bool {
-        if Mutant::LeaseTooLong.is_on() {
+    async fn is_lease_valid(&self) -> bool {
+        if Mutant::LeaseTooLong.is_enabled() {
             // openraft would refuse a lease this long, so it is bypassed.
-            return self.shard.is_followed(|moment| moment.at.elapsed() < 10 * self.own());
+            return self.shard.has_quorum_ack_since(|moment| moment.at.elapsed() < 10 * self.own_lease_duration());
         }
-        let awake_since = self.wakefulness.since();
-        let Some(age_max) = self.age_max(awake_since) else { return false };
+        let awake_since = self.suspend_detector.awake_since();
+        let Some(age_max) = self.ack_age_max(awake_since) else { return false };
         let option = LinearizerOption::new(Some(age_max), false).with_wait_timeout(Duration::ZERO);
         let raft = self.shard.raft();
         let Ok(linearizer) = raft.get_read_linearizer(option).await else { return false };
-        if !self.shard.is_followed(|moment| moment.at.elapsed() < age_max) {
+        if !self.shard.has_quorum_ack_since(|moment| moment.at.elapsed() < age_max) {
             return false;
         }
         // After a suspension since the first check, the acknowledgement may look too recent.
-        if awake_since != self.wakefulness.since() {
+        if awake_since != self.suspend_detector.awake_since() {
             return false;
         }
-        let ready = tokio::time::timeout(self.own(), linearizer.await_ready(raft)).await;
+        let ready = tokio::time::timeout(self.own_lease_duration(), linearizer.await_ready(raft)).await;
         matches!(ready, Ok(Ok(_)))
     }
 
     /// Returns the maximum age of the message that a majority acknowledged. `None`: a voter has not
     /// announced its lease duration.
-    fn age_max(&self, awake_since: Instant) -> Option<Duration> {
-        let voters = self.shard.voters().concat();
+    fn ack_age_max(&self, awake_since: Instant) -> Option<Duration> {
+        let voters = self.shard.voter_sets().concat();
         let network = &self.shard.inner.network;
-        let leases = voters.into_iter().map(|node| network.lease_of(node, self.own()));
+        let leases = voters.into_iter().map(|node| network.lease_duration_of(node, self.own_lease_duration()));
         let lease = leases.collect::<Option<Vec<_>>>()?.into_iter().min()?;
         Some((lease * 2 / 3).min(awake_since.elapsed()))
     }
 
-    /// Returns this replica's lease duration.
-    fn own(&self) -> Duration {
+    fn own_lease_duration(&self) -> Duration {
         self.shard.inner.timers.election_max
     }
 }

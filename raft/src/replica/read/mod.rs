@@ -1,9 +1,9 @@
 //! The read paths: linearizable at the leader or a follower, under a lease, and stale.
 
+pub mod coalesce;
 pub mod confirm;
 pub mod lease;
 pub mod linearizable;
 pub mod read_index;
 pub mod scan;
-pub mod shared_answer;
 pub mod stale;

@@ -1,4 +1,4 @@
-//! Linearizable follower reads (D6): the leader returns the index that the follower must have applied.
+//! Linearizable follower reads (decision 13): the leader returns the index that the follower must have applied.
 //!
 //! ```text
 //!   read      arrives ----+                                        +-- look up, under one lock
@@ -9,8 +9,8 @@
 //! # Why it is correct
 //!
 //! *A read sees every write acknowledged before it arrived.* The request is sent after the read arrived: reads
-//! never join one already in flight ([`mod@super::shared_answer`]). The leader runs a quorum check after
-//! receiving it ([`super::confirm`]), so its state then reflects every write acknowledged earlier, by any
+//! never join one already in flight ([`mod@super::coalesce`]). The leader runs a quorum check after
+//! receiving it ([`super::confirm_plan`]), so its state then reflects every write acknowledged earlier, by any
 //! leader. The index is that state's position. Anything applied anywhere is committed, and a committed index has
 //! exactly one entry, so any state at or past that index reflects them too. Slot ownership is part of the state,
 //! and is checked under the same lock.
@@ -25,7 +25,7 @@
 //! ```
 //!
 //! So a leader records each commit index before sending it. Each of its own linearizable reads, and each read
-//! index that it returns, waits until that index is applied locally ([`Shard::confirm_state`]). Any commit index
+//! index that it returns, waits until that index is applied locally ([`Shard::confirm_and_wait_applied`]). Any commit index
 //! sent by an earlier leader precedes a later leader's first entry, which is applied before that leader is
 //! confirmed. Lease reads wait for the commit index anyway.
 //!
@@ -49,16 +49,16 @@ use steadfast_codec::layout;
 use steadfast_codec::types::{LogTime, Revision};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::linearizable::Unconfirmed;
-use super::shared_answer::SharedAnswers;
+use super::coalesce::CoalescingReceiver;
+use super::linearizable::ReadConfirmError;
 use crate::mutant::Mutant;
 use crate::replica::Shard;
-use crate::replica::lookup::{Query, ReadFailure};
-use crate::replica::machine::Progress;
-use crate::replica::response::{Guarantee, ShardResponse};
-use crate::replica::rpc::Rpc;
-use crate::replica::rpc::messages::{check_target, decode_request, encode_answer};
-use crate::transport::frame::{Reason, Refused};
+use crate::replica::lookup::{ReadQuery, ShardReadError};
+use crate::replica::machine::ApplyProgress;
+use crate::replica::response::{FreshnessGuarantee, ShardResponse};
+use crate::replica::rpc::RaftWireFormat;
+use crate::replica::rpc::messages::{check_target, decode_request, encode_response};
+use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 
 /// A leader's reply to a read index request.
 ///
@@ -76,113 +76,111 @@ pub struct ReadIndex {
 }
 
 impl ReadIndex {
-    /// Whether a replica has reached it.
-    pub fn is_reached(&self, progress: &Progress) -> bool {
+    pub(crate) fn is_reached(&self, progress: &ApplyProgress) -> bool {
         progress.position.is_some_and(|position| self.index <= position.index)
     }
 }
 
 /// Requests read indexes for the waiting reads, one request at a time, until the shard stops.
-pub async fn run(shard: Shard, mut asked: SharedAnswers<Option<ReadIndex>>) {
-    while let Some(waiting) = asked.next().await {
-        let index = shard.ask_index().await;
-        waiting.answer(&index);
-        if Mutant::ReadJoinsRound.is_on()
-            && let Some(joined) = asked.take()
+pub(crate) async fn run_read_index_loop(shard: Shard, mut asked: CoalescingReceiver<Option<ReadIndex>>) {
+    while let Some(waiting) = asked.next_batch().await {
+        let index = shard.fetch_read_index().await;
+        waiting.respond_all(&index);
+        if Mutant::ReadJoinsRound.is_enabled()
+            && let Some(joined) = asked.try_next_batch()
         {
-            joined.answer(&index);
+            joined.respond_all(&index);
         }
     }
 }
 
 impl Shard {
     /// Looks a key up, linearizably, at this replica, which need not lead.
-    pub(crate) async fn read_by_index<Q: Query>(
+    pub(crate) async fn read_by_index<Q: ReadQuery>(
         &self,
         query: &Q,
         deadline: Instant,
-    ) -> Result<ShardResponse<Q::Body>, ReadFailure> {
-        let asked = async { self.inner.indexes.ask()?.answer().await };
+    ) -> Result<ShardResponse<Q::Body>, ShardReadError> {
+        let asked = async { self.inner.indexes.request()?.wait().await };
         let index = match timeout_at(deadline, asked).await {
             Ok(Ok(Some(index))) => index,
-            Ok(Ok(None)) => return Err(ReadFailure::NotLeader),
-            Ok(Err(unanswered)) => return Err(Unconfirmed::from(unanswered).into()),
-            Err(_elapsed) => return Err(ReadFailure::Deadline),
+            Ok(Ok(None)) => return Err(ShardReadError::NotLeader),
+            Ok(Err(unanswered)) => return Err(ReadConfirmError::from(unanswered).into()),
+            Err(_elapsed) => return Err(ShardReadError::Deadline),
         };
         let answered = Instant::now();
-        self.reached(&index, deadline).await?;
+        self.wait_for_read_index(&index, deadline).await?;
         loop {
             // A halted replica's state may be partially applied.
-            if self.halted().is_some() {
-                return Err(ReadFailure::Halted);
+            if self.halt_reason().is_some() {
+                return Err(ShardReadError::Halted);
             }
             match query.look_up(self, |_| Some(index.stamp), deadline).await? {
                 Ok((header, mut body)) => {
-                    Q::age(&mut body, answered.elapsed());
-                    return Ok(ShardResponse::new(header, Guarantee::Linearizable, body));
+                    Q::reduce_ttl(&mut body, answered.elapsed());
+                    return Ok(ShardResponse::new(header, FreshnessGuarantee::Linearizable, body));
                 }
-                Err(due) => self.passed(due, deadline).await?,
+                Err(due) => self.wait_until_time_past(due, deadline).await?,
             }
         }
     }
 
     /// Returns a committed index that covers all that any replica had applied before the call. `None`: no leader
     /// confirms one now.
-    pub async fn confirmed_index(&self) -> Option<u64> {
-        Some(self.inner.indexes.ask().ok()?.answer().await.ok()??.index)
+    pub(crate) async fn confirmed_read_index(&self) -> Option<u64> {
+        Some(self.inner.indexes.request().ok()?.wait().await.ok()??.index)
     }
 
-    async fn reached(&self, index: &ReadIndex, deadline: Instant) -> Result<(), ReadFailure> {
-        let mut progress = self.progress();
+    async fn wait_for_read_index(&self, index: &ReadIndex, deadline: Instant) -> Result<(), ShardReadError> {
+        let mut progress = self.watch_progress();
         let reached = progress.wait_for(|progress| index.is_reached(progress));
         match timeout_at(deadline, reached).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_closed)) => Err(ReadFailure::Halted),
-            Err(_elapsed) if self.halted().is_some() => Err(ReadFailure::Halted),
+            Ok(Err(_closed)) => Err(ShardReadError::Halted),
+            Err(_elapsed) if self.halt_reason().is_some() => Err(ShardReadError::Halted),
             Err(_elapsed) => {
-                let applied = self.content().state.applied();
-                Err(ReadFailure::Behind { applied, wanted: index.applied })
+                let applied = self.content().state.revision();
+                Err(ShardReadError::Behind { applied, wanted: index.applied })
             }
         }
     }
 
     /// Asks the leader, giving up if the leader changes first.
-    pub(crate) async fn ask_index(&self) -> Option<ReadIndex> {
+    pub(crate) async fn fetch_read_index(&self) -> Option<ReadIndex> {
         let leader = self.leadership().leader?;
         let asked = async {
-            if leader == self.me() {
-                return self.index_here().await;
+            if leader == self.replica_id() {
+                return self.local_read_index().await;
             }
-            let route = self.inner.network.route(leader);
-            timeout(self.inner.timers.election_max, route.read_index()).await.ok()?
+            let route = self.inner.network.link_to(leader);
+            timeout(self.inner.timers.election_max, route.request_read_index()).await.ok()?
         };
         tokio::select! {
             biased;
             index = asked => index,
-            () = self.leadership_changed() => None,
+            () = self.wait_leadership_change() => None,
         }
     }
 
-    /// Serves a read index request.
-    pub async fn read_index(&self, body: Bytes) -> Result<Bytes, Refused> {
+    pub(crate) async fn handle_read_index(&self, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
         let (to, ()) = decode_request(body)?;
-        check_target(to, self.me())?;
+        check_target(to, self.replica_id())?;
         let refuse =
-            || Refused::new(Reason::NotNow, "this replica could not confirm its leadership");
-        self.index_here().await.map(|index| encode_answer(&index)).ok_or_else(refuse)
+            || PeerRequestRefusal::new(PeerRefusalReason::NotNow, "this replica could not confirm its leadership");
+        self.local_read_index().await.map(|index| encode_response(&index)).ok_or_else(refuse)
     }
 
     /// Returns the index and time required by a read that arrived before the call.
-    async fn index_here(&self) -> Option<ReadIndex> {
-        timeout(self.inner.timers.election_max, self.confirm_state()).await.ok()?.ok()?;
-        let stamp = self.time().stamp(&self.voters())?;
+    async fn local_read_index(&self) -> Option<ReadIndex> {
+        timeout(self.inner.timers.election_max, self.confirm_and_wait_applied()).await.ok()?.ok()?;
+        let stamp = self.time().next_stamp(&self.voter_sets())?;
         let content = self.content();
         if content.state.next_deadline().is_some_and(|due| due <= stamp) {
-            self.inner.proposer.tick();
+            self.inner.proposer.request_tick();
         }
-        let (index, applied) = (content.position?.index, content.state.applied());
+        let (index, applied) = (content.position?.index, content.state.revision());
         Some(ReadIndex { index, applied, stamp })
     }
 }
 
-layout!(struct ReadIndex as Rpc { index, applied, stamp });
+layout!(struct ReadIndex as RaftWireFormat { index, applied, stamp });

@@ -1,4 +1,4 @@
-//! Stale reads (D6): any replica serves its local state, and reports a bound on its staleness.
+//! Stale reads (decision 13): any replica serves its local state, and reports a bound on its staleness.
 //!
 //! Clocks are never compared across nodes. The replica records its own time `T`, then asks the leader for a
 //! read index; once that is applied, its state reflects every write acknowledged before `T`. However long the
@@ -15,7 +15,7 @@
 //! The clock is boottime, which runs during suspension, so a suspension correctly adds to the age. A pause
 //! that a hypervisor hides from both clocks is missing from the age too.
 //!
-//! A replica refreshes every [`REFRESH_INTERVAL`] while it serves stale reads. It also refreshes when idle,
+//! A replica refreshes every [`REFRESH_INTERVAL_ACTIVE`] while it serves stale reads. It also refreshes when idle,
 //! less often, so that it knows its age if reads begin after a partition or loss of quorum. Before its first
 //! confirmation it has no age and serves nothing, so until then it refreshes at the active rate.
 
@@ -28,18 +28,18 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::replica::Shard;
-use crate::replica::history::History;
-use crate::replica::lookup::{Query, ReadFailure};
-use crate::replica::response::{Guarantee, ShardResponse};
+use crate::replica::history::ShardEventHistory;
+use crate::replica::lookup::{ReadQuery, ShardReadError};
+use crate::replica::response::{FreshnessGuarantee, ShardResponse};
 use crate::sys::clock::Clock;
 use crate::sys::runtime::watch;
 
 /// Minimum interval between refreshes.
-const REFRESH_INTERVAL: Duration = Duration::from_millis(50);
+const REFRESH_INTERVAL_ACTIVE: Duration = Duration::from_millis(50);
 /// The same when idle: a tenth of the cost of heartbeats.
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL_IDLE: Duration = Duration::from_secs(1);
 /// How long the active rate lasts after the last stale read.
-const INTEREST: Duration = Duration::from_secs(3);
+const ACTIVE_PERIOD: Duration = Duration::from_secs(3);
 /// Several idle intervals, so that neither a lost refresh nor a burst of writes makes a replica lag. A time, because a
 /// count of entries says little: one holds between a few bytes and a megabyte.
 const CAUGHT_UP_STALENESS_MAX: Duration = Duration::from_secs(5);
@@ -48,16 +48,16 @@ const IN_STEP_STALENESS_MAX: Duration = Duration::from_millis(200);
 
 /// A replica's known bound on its own staleness.
 #[derive(Debug)]
-pub struct Freshness {
+pub(crate) struct StalenessTracker {
     clock: Arc<dyn Clock>,
-    known: watch::Sender<Known>,
+    state: watch::FifoWatchSender<StalenessState>,
     /// Until when to refresh at the active rate.
-    wanted_until: Mutex<Option<Instant>>,
+    active_until: Mutex<Option<Instant>>,
     wanted: Notify,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Known {
+struct StalenessState {
     /// The state reflects every write that was acknowledged before this boottime. Never decreases.
     fresh_at: Option<Duration>,
     /// Refreshes started.
@@ -66,48 +66,41 @@ struct Known {
     ended: u64,
 }
 
-impl Freshness {
+impl StalenessTracker {
     /// Creates the state of a new replica, whose age is unknown.
-    pub fn new(clock: Arc<dyn Clock>) -> Self {
-        Self {
-            clock,
-            known: watch::Sender::default(),
-            wanted_until: Mutex::default(),
-            wanted: Notify::new(),
-        }
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { clock, state: watch::FifoWatchSender::default(), active_until: Mutex::default(), wanted: Notify::new() }
     }
 
     fn fresh_at(&self) -> Option<Duration> {
-        self.known.borrow().fresh_at
+        self.state.borrow().fresh_at
     }
 
-    /// Returns how old the state is at most.
-    fn staleness(&self) -> Option<Duration> {
-        Some(self.age(self.fresh_at()?))
+    fn max_staleness(&self) -> Option<Duration> {
+        Some(self.time_since(self.fresh_at()?))
     }
 
     /// Returns the time since a boottime, rounded up to milliseconds: at least 1 ms.
-    fn age(&self, fresh_at: Duration) -> Duration {
+    fn time_since(&self, fresh_at: Duration) -> Duration {
         let age = self.clock.boottime().saturating_sub(fresh_at);
         let whole = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
         Duration::from_millis(whole.saturating_add(1))
     }
 
-    /// Records a stale read.
-    fn want(&self) {
-        let until = Instant::now() + INTEREST;
-        *self.wanted_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(until);
+    fn record_stale_read(&self) {
+        let until = Instant::now() + ACTIVE_PERIOD;
+        *self.active_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(until);
         self.wanted.notify_one();
     }
 
-    fn is_wanted(&self) -> bool {
-        let until = *self.wanted_until.lock().unwrap_or_else(PoisonError::into_inner);
+    fn has_recent_stale_reads(&self) -> bool {
+        let until = *self.active_until.lock().unwrap_or_else(PoisonError::into_inner);
         until.is_some_and(|until| Instant::now() < until)
     }
 
     /// Waits for the end of a refresh that begins after this call.
-    async fn refreshed(&self) {
-        let mut known = self.known.subscribe();
+    async fn wait_for_refresh(&self) {
+        let mut known = self.state.subscribe();
         let begun = known.borrow().begun;
         // The sender lives as long as this does.
         known.wait_for(|known| begun < known.ended).await.ok();
@@ -116,102 +109,97 @@ impl Freshness {
 
 impl Shard {
     /// Reads the local state if it is no staler than `max`.
-    pub(crate) async fn read_stale<Q: Query>(
+    pub(crate) async fn read_stale<Q: ReadQuery>(
         &self,
         query: &Q,
         max: Option<Duration>,
         deadline: Instant,
-    ) -> Result<ShardResponse<Q::Body>, ReadFailure> {
-        let look = || self.look_up(query, deadline);
-        let ((header, body), staleness) = self.stale(look, max, deadline).await?;
-        Ok(ShardResponse::new(header, Guarantee::Stale { staleness }, body))
+    ) -> Result<ShardResponse<Q::Body>, ShardReadError> {
+        let look = || self.read_local(query, deadline);
+        let ((header, body), staleness) = self.read_within_staleness(look, max, deadline).await?;
+        Ok(ShardResponse::new(header, FreshnessGuarantee::Stale { staleness }, body))
     }
 
     /// Runs `look` on the local state if it is no staler than `max`, and returns the result and the maximum
     /// age. Tries one refresh if needed.
-    pub(crate) async fn stale<T, F: Future<Output = Result<T, ReadFailure>>>(
+    pub(crate) async fn read_within_staleness<T, F: Future<Output = Result<T, ShardReadError>>>(
         &self,
         look: impl Fn() -> F,
         max: Option<Duration>,
         deadline: Instant,
-    ) -> Result<(T, Duration), ReadFailure> {
-        self.inner.freshness.want();
-        if let Some(answer) = self.if_fresh(&look, max).await? {
-            return Ok(answer);
+    ) -> Result<(T, Duration), ShardReadError> {
+        self.inner.freshness.record_stale_read();
+        if let Some(response) = self.read_if_fresh_enough(&look, max).await? {
+            return Ok(response);
         }
         // At the deadline, use whatever freshness was reached.
-        drop(timeout_at(deadline, self.inner.freshness.refreshed()).await);
-        let answer = self.if_fresh(&look, max).await?;
-        answer.ok_or_else(|| ReadFailure::TooStale(self.inner.freshness.staleness()))
+        drop(timeout_at(deadline, self.inner.freshness.wait_for_refresh()).await);
+        let response = self.read_if_fresh_enough(&look, max).await?;
+        response.ok_or_else(|| ShardReadError::TooStale(self.inner.freshness.max_staleness()))
     }
 
     /// Whether the replica has applied all that its leader had committed [`CAUGHT_UP_STALENESS_MAX`] ago, or at any
     /// time since. Never before the leader has confirmed its state once since the start.
-    pub fn is_caught_up(&self) -> bool {
-        self.inner.freshness.staleness().is_some_and(|age| age <= CAUGHT_UP_STALENESS_MAX)
+    pub(crate) fn is_caught_up(&self) -> bool {
+        self.inner.freshness.max_staleness().is_some_and(|age| age <= CAUGHT_UP_STALENESS_MAX)
     }
 
     /// Whether the replica leads, or follows within [`IN_STEP_STALENESS_MAX`]. It is refreshed more often for a while, so
     /// that the next call can tell.
-    pub fn is_in_step(&self) -> bool {
-        if self.leads() {
+    pub(crate) fn is_in_step(&self) -> bool {
+        if self.is_leader() {
             return true;
         }
-        self.inner.freshness.want();
-        self.inner.freshness.staleness().is_some_and(|age| age <= IN_STEP_STALENESS_MAX)
+        self.inner.freshness.record_stale_read();
+        self.inner.freshness.max_staleness().is_some_and(|age| age <= IN_STEP_STALENESS_MAX)
     }
 
     /// Returns the replica's recent events, unless it has halted or fallen behind its leader.
-    pub fn history(&self) -> Option<Arc<History>> {
-        let is_fresh = self.inner.freshness.staleness()? <= limits::WATCH_STALENESS_MAX;
-        (is_fresh && self.halted().is_none()).then(|| Arc::clone(&self.inner.replica.history))
+    pub(crate) fn event_history(&self) -> Option<Arc<ShardEventHistory>> {
+        let is_fresh = self.inner.freshness.max_staleness()? <= limits::WATCH_STALENESS_MAX;
+        (is_fresh && self.halt_reason().is_none()).then(|| Arc::clone(&self.inner.replica.history))
     }
 
-    /// Waits until the local state reaches this revision.
-    pub async fn applied_at_least(
-        &self,
-        wanted: Revision,
-        deadline: Instant,
-    ) -> Result<(), ReadFailure> {
-        let mut progress = self.progress();
+    pub(crate) async fn wait_for_revision(&self, wanted: Revision, deadline: Instant) -> Result<(), ShardReadError> {
+        let mut progress = self.watch_progress();
         let reached = progress.wait_for(|progress| wanted <= progress.applied);
         match timeout_at(deadline, reached).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_closed)) => Err(ReadFailure::Halted),
+            Ok(Err(_closed)) => Err(ShardReadError::Halted),
             Err(_elapsed) => {
-                let applied = self.content().state.applied();
-                Err(ReadFailure::Behind { applied, wanted })
+                let applied = self.content().state.revision();
+                Err(ShardReadError::Behind { applied, wanted })
             }
         }
     }
 
-    async fn if_fresh<T, F: Future<Output = Result<T, ReadFailure>>>(
+    async fn read_if_fresh_enough<T, F: Future<Output = Result<T, ShardReadError>>>(
         &self,
         look: &impl Fn() -> F,
         max: Option<Duration>,
-    ) -> Result<Option<(T, Duration)>, ReadFailure> {
-        if self.halted().is_some() {
-            return Err(ReadFailure::Halted);
+    ) -> Result<Option<(T, Duration)>, ShardReadError> {
+        if self.halt_reason().is_some() {
+            return Err(ShardReadError::Halted);
         }
         // Before the lookup: a refresh that ends meanwhile is not reflected in the result.
         let Some(fresh_at) = self.inner.freshness.fresh_at() else { return Ok(None) };
         let found = look().await?;
-        let age = self.inner.freshness.age(fresh_at);
+        let age = self.inner.freshness.time_since(fresh_at);
         Ok(max.is_none_or(|max| age <= max).then_some((found, age)))
     }
 
-    /// Asks the leader once, and waits until its answer is applied here.
-    async fn refresh(&self) {
+    /// Requests a read index once, and waits until it is applied here.
+    async fn refresh_staleness(&self) {
         let freshness = &self.inner.freshness;
         let asked_at = freshness.clock.boottime();
-        freshness.known.send_modify(|known| known.begun += 1);
+        freshness.state.send_modify(|known| known.begun += 1);
         let mut fresh_at = None;
-        if let Some(index) = self.ask_index().await {
-            let mut applied = self.progress();
+        if let Some(index) = self.fetch_read_index().await {
+            let mut applied = self.watch_progress();
             let waited = applied.wait_for(|progress| index.is_reached(progress)).await;
             fresh_at = waited.is_ok().then_some(asked_at);
         }
-        freshness.known.send_modify(|known| {
+        freshness.state.send_modify(|known| {
             known.ended += 1;
             known.fresh_at = known.fresh_at.max(fresh_at);
         });
@@ -219,21 +207,18 @@ impl Shard {
 }
 
 /// Refreshes the replica, more often while it serves stale reads, until the shard stops.
-pub async fn run(shard: Shard) {
+pub(crate) async fn run_staleness_refresher(shard: Shard) {
     let freshness = &shard.inner.freshness;
     loop {
         let began = Instant::now();
-        shard.refresh().await;
+        shard.refresh_staleness().await;
         // With no known age, refresh at once: quorum may be lost soon after the start.
-        if !freshness.is_wanted() && freshness.staleness().is_some() {
+        if !freshness.has_recent_stale_reads() && freshness.max_staleness().is_some() {
             // At the same moment as the node's other replicas: they share packets, and the leader's round.
-            let past_ns = freshness.clock.boottime().as_nanos() % IDLE_INTERVAL.as_nanos();
-            let idle = timeout(
-                IDLE_INTERVAL - Duration::from_nanos_u128(past_ns),
-                freshness.wanted.notified(),
-            );
+            let past_ns = freshness.clock.boottime().as_nanos() % REFRESH_INTERVAL_IDLE.as_nanos();
+            let idle = timeout(REFRESH_INTERVAL_IDLE - Duration::from_nanos_u128(past_ns), freshness.wanted.notified());
             drop(idle.await);
         }
-        sleep_until(began + REFRESH_INTERVAL).await;
+        sleep_until(began + REFRESH_INTERVAL_ACTIVE).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Fetching a snapshot from a peer when a replica has lost its own (D3).
+//! Fetching a snapshot from a peer when a replica has lost its own (decision 10).
 //!
 //! The log below a snapshot is gone, so a replica with no readable snapshot does not know what it
 //! promised: it must neither vote nor answer. Any peer's snapshot at or above the purge point will
@@ -12,174 +12,169 @@
 
 use bytes::Bytes;
 use steadfast_codec::types::{GroupId, LogPosition, ReplicaId};
-use steadfast_codec::{DecodeError, Format, Sink, Source, layout, limits};
+use steadfast_codec::{ByteSink, ByteSource, DecodeError, FieldFormat, layout, limits};
 
 use super::ShardSnapshots;
 use super::snapshot_data::SnapshotData;
 use crate::replica::Shard;
-use crate::replica::rpc::Rpc;
-use crate::replica::rpc::messages::{
-    check_target, decode_answer, decode_request, encode_answer, encode_request,
-};
-use crate::snapshot::{Manifest, SnapshotError};
-use crate::transport::frame::{Kind, Reason, Refused};
-use crate::transport::peer::Peer;
+use crate::replica::rpc::RaftWireFormat;
+use crate::replica::rpc::messages::{check_target, decode_request, decode_response, encode_request, encode_response};
+use crate::snapshot::{SnapshotError, SnapshotManifest};
+use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
+use crate::transport::peer::PeerHandle;
 
-/// Asks which snapshot a peer has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AskManifest {
+pub(crate) struct FetchManifestRequest {
     /// The minimum position that it must cover.
     pub at_least: Option<LogPosition>,
 }
 
-/// Asks for a chunk of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AskChunk {
-    /// Which snapshot.
+pub(crate) struct FetchChunkRequest {
     pub position: LogPosition,
     /// Which chunk, counting from 0.
     pub number: u64,
 }
 
-/// The chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Chunk(pub Bytes);
+pub(crate) struct FetchChunkResponse(pub Bytes);
 
-/// Why the fetch failed.
 #[derive(Debug, thiserror::Error)]
-pub enum FetchError {
+pub(crate) enum SnapshotFetchError {
     /// The peer was unreachable, silent, or refused.
     #[error("{0}")]
     Peer(String),
-    /// The snapshot could not be stored.
     #[error("{0}")]
     Snapshot(#[from] SnapshotError),
 }
 
-layout!(struct AskManifest as Rpc { at_least });
-layout!(struct AskChunk as Rpc { position, number });
+layout!(struct FetchManifestRequest as RaftWireFormat { at_least });
+layout!(struct FetchChunkRequest as RaftWireFormat { position, number });
 
-impl Format<Chunk> for Rpc {
-    fn put(&self, chunk: &Chunk, out: &mut impl Sink) {
-        out.raw(&chunk.0);
+impl FieldFormat<FetchChunkResponse> for RaftWireFormat {
+    fn put(&self, chunk: &FetchChunkResponse, out: &mut impl ByteSink) {
+        out.put_raw(&chunk.0);
     }
 
-    fn get(&self, input: &mut impl Source) -> Result<Chunk, DecodeError> {
-        input.read_raw(input.rest().len()).map(Chunk)
+    fn get(&self, input: &mut impl ByteSource) -> Result<FetchChunkResponse, DecodeError> {
+        input.read_raw(input.remaining_bytes().len()).map(FetchChunkResponse)
     }
 }
 
 /// Fetches this group's snapshot from replica `to` on `peer`, if it reaches `at_least`, and
 /// publishes it locally.
-pub async fn fetch(
+pub(crate) async fn fetch_snapshot(
     snapshots: &ShardSnapshots,
-    peer: &Peer,
+    peer: &PeerHandle,
     to: ReplicaId,
     at_least: Option<LogPosition>,
-) -> Result<LogPosition, FetchError> {
+) -> Result<LogPosition, SnapshotFetchError> {
     let group = snapshots.group();
-    let ask = encode_request(to, &AskManifest { at_least });
-    let manifest: Manifest = request(peer, Kind::SnapshotManifest, group, ask).await?;
+    let ask = encode_request(to, &FetchManifestRequest { at_least });
+    let manifest: SnapshotManifest = send_fetch_request(peer, PeerRequestKind::SnapshotManifest, group, ask).await?;
     let position = manifest.position;
     if manifest.group != group || Some(position) < at_least {
-        return Err(FetchError::Peer(format!(
-            "{} offers {position}, which is too old",
-            peer.node()
-        )));
+        return Err(SnapshotFetchError::Peer(format!("{} offers {position}, which is too old", peer.node_id())));
     }
-    let mut writer = snapshots.begin(position).await.map_err(SnapshotError::Io)?;
+    let mut writer = snapshots.begin_receive(position).await.map_err(SnapshotError::Io)?;
     for number in 0..manifest.chunks {
-        let ask = encode_request(to, &AskChunk { position, number });
-        let bytes = match request(peer, Kind::SnapshotPull, group, ask).await {
-            Ok(Chunk(bytes)) => bytes,
+        let ask = encode_request(to, &FetchChunkRequest { position, number });
+        let bytes = match send_fetch_request(peer, PeerRequestKind::SnapshotPull, group, ask).await {
+            Ok(FetchChunkResponse(bytes)) => bytes,
             Err(error) => {
-                snapshots.abandon(writer).await;
+                snapshots.abort_receive(writer).await;
                 return Err(error);
             }
         };
-        writer = snapshots.append(writer, bytes).await.map_err(SnapshotError::Io)?;
+        writer = snapshots.append_chunk(writer, bytes).await.map_err(SnapshotError::Io)?;
     }
-    snapshots.finish(writer, manifest).await?;
+    snapshots.finish_receive(writer, manifest).await?;
     Ok(position)
 }
 
-async fn request<A>(peer: &Peer, kind: Kind, group: GroupId, body: Bytes) -> Result<A, FetchError>
+async fn send_fetch_request<A>(
+    peer: &PeerHandle,
+    kind: PeerRequestKind,
+    group: GroupId,
+    body: Bytes,
+) -> Result<A, SnapshotFetchError>
 where
-    Rpc: Format<A>,
+    RaftWireFormat: FieldFormat<A>,
 {
-    let waiting =
-        peer.request(kind, group, body).map_err(|error| FetchError::Peer(error.to_string()))?;
-    let answer = match tokio::time::timeout(limits::CHUNK_ANSWER_TIMEOUT, waiting).await {
-        Ok(answer) => answer.map_err(|error| FetchError::Peer(error.to_string()))?,
-        Err(_elapsed) => return Err(FetchError::Peer(format!("{} did not respond", peer.node()))),
+    let waiting = peer.request(kind, group, body).map_err(|error| SnapshotFetchError::Peer(error.to_string()))?;
+    let response = match tokio::time::timeout(limits::CHUNK_RESPONSE_TIMEOUT, waiting).await {
+        Ok(response) => response.map_err(|error| SnapshotFetchError::Peer(error.to_string()))?,
+        Err(_elapsed) => return Err(SnapshotFetchError::Peer(format!("{} did not respond", peer.node_id()))),
     };
-    decode_answer(answer).map_err(|error| FetchError::Peer(error.to_string()))
+    decode_response(response).map_err(|error| SnapshotFetchError::Peer(error.to_string()))
 }
 
 impl Shard {
-    /// Answers a replica that fetches a snapshot.
-    pub async fn serve_fetch(&self, kind: Kind, body: Bytes) -> Result<Bytes, Refused> {
-        if kind == Kind::SnapshotManifest {
-            let (to, AskManifest { at_least }) = decode_request(body)?;
-            check_target(to, self.me())?;
-            let data = self.snapshot_from(at_least).await?;
+    pub(crate) async fn handle_snapshot_fetch(
+        &self,
+        kind: PeerRequestKind,
+        body: Bytes,
+    ) -> Result<Bytes, PeerRequestRefusal> {
+        if kind == PeerRequestKind::SnapshotManifest {
+            let (to, FetchManifestRequest { at_least }) = decode_request(body)?;
+            check_target(to, self.replica_id())?;
+            let data = self.snapshot_covering(at_least).await?;
             let manifest = data.manifest().clone();
-            *self.inner.served.lock().await = Some(data);
-            return Ok(encode_answer(&manifest));
+            *self.inner.served_snapshot.lock().await = Some(data);
+            return Ok(encode_response(&manifest));
         }
-        let (to, AskChunk { position, number }) = decode_request(body)?;
-        check_target(to, self.me())?;
-        let served = self.inner.served.lock().await.clone();
+        let (to, FetchChunkRequest { position, number }) = decode_request(body)?;
+        check_target(to, self.replica_id())?;
+        let served = self.inner.served_snapshot.lock().await.clone();
         let served = served.filter(|data| data.manifest().position == position);
-        let data = served
-            .ok_or_else(|| refused("that snapshot is no longer offered; request a new one"))?;
-        let chunk = data.chunk(number).await.map_err(|error| refused(error.to_string()))?;
-        Ok(encode_answer(&Chunk(chunk)))
+        let data = served.ok_or_else(|| fetch_refusal("that snapshot is no longer offered; request a new one"))?;
+        let chunk = data.read_chunk(number).await.map_err(|error| fetch_refusal(error.to_string()))?;
+        Ok(encode_response(&FetchChunkResponse(chunk)))
     }
 
     /// Returns a snapshot that reaches `at_least`, a new one if none does yet.
-    async fn snapshot_from(&self, at_least: Option<LogPosition>) -> Result<SnapshotData, Refused> {
-        let unkept = |error: &dyn std::error::Error| refused(error.to_string());
+    async fn snapshot_covering(&self, at_least: Option<LogPosition>) -> Result<SnapshotData, PeerRequestRefusal> {
+        let unkept = |error: &dyn std::error::Error| fetch_refusal(error.to_string());
         let newest = self.snapshots().newest_position().await.map_err(|error| unkept(&error))?;
         if newest.is_none() || newest < at_least {
             if self.content().position < at_least {
-                return Err(refused("this replica has not applied that far"));
+                return Err(fetch_refusal("this replica has not applied that far"));
             }
-            let turn = self.inner.turns.asked().await;
-            self.snapshot(turn).await.map_err(|error| unkept(&error))?;
+            let turn = self.inner.snapshot_queue.acquire_for_request().await;
+            self.snapshot_and_purge(turn).await.map_err(|error| unkept(&error))?;
         }
         let newest = self.snapshots().newest().await.map_err(|error| unkept(&error))?;
-        Ok(newest.ok_or_else(|| refused("there is no snapshot here"))?.snapshot)
+        Ok(newest.ok_or_else(|| fetch_refusal("there is no snapshot here"))?.snapshot)
     }
 }
 
-fn refused(text: impl Into<String>) -> Refused {
-    Refused::new(Reason::NotNow, text)
+fn fetch_refusal(text: impl Into<String>) -> PeerRequestRefusal {
+    PeerRequestRefusal::new(PeerRefusalReason::NotNow, text)
 }
 
 #[cfg(test)]
 mod tests {
-    use steadfast_codec::types::{NodeId, Term};
+    use steadfast_codec::types::{LeaderTerm, NodeId};
 
     use super::*;
 
     #[test]
-    fn messages_keep_their_bytes() {
+    fn fetch_messages_match_golden_bytes() {
         let leader = ReplicaId::new(NodeId(2), 1);
-        let position = LogPosition { term: Term { number: 5, leader }, index: 7 };
+        let position = LogPosition { term: LeaderTerm { number: 5, leader }, index: 7 };
         let to = ReplicaId::new(NodeId(3), 1);
-        let manifest = encode_request(to, &AskManifest { at_least: Some(position) });
+        let manifest = encode_request(to, &FetchManifestRequest { at_least: Some(position) });
         let head = [1, 0, 0, 0, 3, 0, 0, 0, 1];
         let at = [0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 2, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 7];
         assert_eq!(manifest[..], [&head[..], &[1], &at].concat());
-        let asked = decode_request::<AskManifest>(manifest).expect("it was encoded");
-        assert_eq!(asked, (to, AskManifest { at_least: Some(position) }));
-        let chunk = encode_request(to, &AskChunk { position, number: 9 });
+        let asked = decode_request::<FetchManifestRequest>(manifest).expect("it was encoded");
+        assert_eq!(asked, (to, FetchManifestRequest { at_least: Some(position) }));
+        let chunk = encode_request(to, &FetchChunkRequest { position, number: 9 });
         assert_eq!(chunk[..], [&head[..], &at, &[0, 0, 0, 0, 0, 0, 0, 9]].concat());
-        let asked = decode_request::<AskChunk>(chunk).expect("it was encoded");
-        assert_eq!(asked, (to, AskChunk { position, number: 9 }));
-        let answer = encode_answer(&Chunk(Bytes::from_static(b"bytes")));
-        assert_eq!(answer[..], *b"\x01bytes");
-        assert_eq!(decode_answer::<Chunk>(answer).expect("it was encoded").0, b"bytes"[..]);
+        let asked = decode_request::<FetchChunkRequest>(chunk).expect("it was encoded");
+        assert_eq!(asked, (to, FetchChunkRequest { position, number: 9 }));
+        let response = encode_response(&FetchChunkResponse(Bytes::from_static(b"bytes")));
+        assert_eq!(response[..], *b"\x01bytes");
+        assert_eq!(decode_response::<FetchChunkResponse>(response).expect("it was encoded").0, b"bytes"[..]);
     }
 }

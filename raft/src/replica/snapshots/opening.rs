@@ -12,62 +12,44 @@ use std::io;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, LogPosition};
 
-use super::{ShardSnapshots, load};
-use crate::replica::content::{Committed, Content};
-use crate::replica::log::to_raft;
+use super::{ShardSnapshots, load_and_verify};
+use crate::replica::content::{CommittedEntry, ReplicaContent};
+use crate::replica::log::to_raft_entry;
 use crate::replica::snapshots::compaction::SnapshotQueue;
-use crate::snapshot::{SnapshotError, Snapshots};
-use crate::wal::{LogClosed, LogEntry, StoredLog};
+use crate::snapshot::{SnapshotError, SnapshotStore};
+use crate::wal::{LogEntry, ReadOnlyWal, WalClosedError};
 
-/// What a shard starts with.
 #[derive(Debug)]
-pub enum Found {
+pub enum RecoveredShardState {
     /// A snapshot, or none where none is needed, and the log that follows it.
-    Content(Box<Content>),
+    Content(Box<ReplicaContent>),
     /// The log was purged, and no matching snapshot is readable: fetch one from a peer.
-    Missing,
+    SnapshotMissing,
 }
 
 /// Why a shard could not be opened. Nothing was deleted.
 #[derive(Debug, thiserror::Error)]
-pub enum OpenError {
+pub enum ShardRecoveryError {
     /// An I/O error, possibly transient.
-    #[error(
-        "the snapshots of {group} cannot be read: {source}; nothing was changed; check the disk and start again"
-    )]
-    Io {
-        /// Whose they are.
-        group: GroupId,
-        /// What the disk said.
-        source: io::Error,
-    },
+    #[error("the snapshots of {group} cannot be read: {source}; nothing was changed; check the disk and start again")]
+    Io { group: GroupId, source: io::Error },
     /// The data is unusable by this process; retrying will not help.
     #[error("the stored data of {group} cannot be used: {source}; nothing was changed; {advice}")]
-    Unfit {
-        /// Whose it is.
-        group: GroupId,
-        /// What is wrong with it.
-        source: io::Error,
-        /// What to do.
-        advice: &'static str,
-    },
+    Unusable { group: GroupId, source: io::Error, advice: &'static str },
 }
 
-impl OpenError {
-    /// Separates transient from permanent errors.
+impl ShardRecoveryError {
     #[expect(clippy::wildcard_enum_match_arm, reason = "what a system may say has no end")]
-    pub(super) fn of(group: GroupId, source: io::Error) -> Self {
+    pub(super) fn classify(group: GroupId, source: io::Error) -> Self {
         let advice = match source.kind() {
             io::ErrorKind::Unsupported => "start this node with the build that wrote it",
             io::ErrorKind::InvalidData => {
                 "do not repair it: start a new node on an empty directory and replace this one"
             }
-            _ if source.get_ref().is_some_and(|inner| inner.is::<LogClosed>()) => {
-                "start the node again"
-            }
+            _ if source.get_ref().is_some_and(|inner| inner.is::<WalClosedError>()) => "start the node again",
             _ => return Self::Io { group, source },
         };
-        Self::Unfit { group, source, advice }
+        Self::Unusable { group, source, advice }
     }
 }
 
@@ -75,18 +57,18 @@ impl ShardSnapshots {
     /// Picks the newest intact snapshot that the log continues from, removes damaged ones, starts the log
     /// there, and applies committed entries. Loads are queued: loading all of a node's snapshots at once
     /// would need far more memory than the resulting states.
-    pub async fn open(&self, turns: &SnapshotQueue) -> Result<Found, OpenError> {
-        let refuse = |source| OpenError::of(self.group, source);
+    pub(crate) async fn recover(&self, turns: &SnapshotQueue) -> Result<RecoveredShardState, ShardRecoveryError> {
+        let refuse = |source| ShardRecoveryError::classify(self.group, source);
         for position in self.list().await.map_err(refuse)? {
-            if !self.log.follows(Some(position)) {
+            if !self.log.continues_after(Some(position)) {
                 continue;
             }
-            let turn = turns.loading().await;
+            let turn = turns.acquire_for_load().await;
             let loaded = self.load_at(position).await;
             drop(turn);
             match loaded {
                 Ok(content) => {
-                    return self.start(content).await.map_err(refuse);
+                    return self.start_log_and_replay(content).await.map_err(refuse);
                 }
                 Err(SnapshotError::Io(source)) => return Err(refuse(source)),
                 Err(error @ SnapshotError::Damaged { .. }) => {
@@ -95,29 +77,29 @@ impl ShardSnapshots {
                 }
             }
         }
-        if !self.log.follows(None) {
-            return Ok(Found::Missing);
+        if !self.log.continues_after(None) {
+            return Ok(RecoveredShardState::SnapshotMissing);
         }
-        self.log.note_snapshot(None, 0).await.map_err(|closed| refuse(closed.into()))?;
-        self.start(Content::default()).await.map_err(refuse)
+        self.log.record_snapshot(None, 0).await.map_err(|closed| refuse(closed.into()))?;
+        self.start_log_and_replay(ReplicaContent::default()).await.map_err(refuse)
     }
 
-    async fn start(&self, content: Content) -> io::Result<Found> {
-        self.log.start_from(content.position).await?;
-        Ok(Found::Content(Box::new(self.replay(content).await?)))
+    async fn start_log_and_replay(&self, content: ReplicaContent) -> io::Result<RecoveredShardState> {
+        self.log.start_from_snapshot(content.position).await?;
+        Ok(RecoveredShardState::Content(Box::new(self.replay_committed(content).await?)))
     }
 }
 
-impl Content {
+impl ReplicaContent {
     /// Applies entries, the first of which has the index `from`. Returns the index after the last.
-    pub(super) fn follow(&mut self, from: u64, entries: Vec<LogEntry>) -> io::Result<u64> {
+    pub(super) fn apply_log_entries(&mut self, from: u64, entries: Vec<LogEntry>) -> io::Result<u64> {
         let mut next = from;
         for entry in entries {
             if entry.position.index != next {
                 break;
             }
-            let entry = to_raft(entry)?;
-            self.apply(&Committed::decode(entry.log_id, entry.payload, None)?);
+            let entry = to_raft_entry(entry)?;
+            self.decode_and_apply(&CommittedEntry::decode(entry.log_id, entry.payload, None)?);
             next += 1;
         }
         if next == from {
@@ -130,14 +112,14 @@ impl Content {
 
 impl ShardSnapshots {
     /// Applies the entries after `content` that are known to be committed.
-    pub(super) async fn replay(&self, mut content: Content) -> io::Result<Content> {
+    pub(super) async fn replay_committed(&self, mut content: ReplicaContent) -> io::Result<ReplicaContent> {
         let state = self.log.state();
         let end = state.committed.min(state.last).map_or(0, |last| last.index + 1);
         let mut next = content.position.map_or(0, |position| position.index + 1);
         while next < end {
             let entries = self.log.entries(next..end, limits::REPLAY_BYTES).await?;
-            let follow = move || content.follow(next, entries).map(|next| (content, next));
-            (content, next) = self.run::<_, io::Error, _>(follow).await?;
+            let follow = move || content.apply_log_entries(next, entries).map(|next| (content, next));
+            (content, next) = self.run_blocking::<_, io::Error, _>(follow).await?;
         }
         Ok(content)
     }
@@ -145,9 +127,9 @@ impl ShardSnapshots {
 
 /// What a replica held when its node stopped.
 #[derive(Debug)]
-pub struct Stored {
+pub struct OfflineReplica {
     /// The state, and the last entry that it reflects.
-    pub content: Content,
+    pub content: ReplicaContent,
     /// The last entry that the replica knew to be committed.
     pub committed: Option<LogPosition>,
     /// How many entries of its log come after that one. They may be on a majority or only on this replica;
@@ -157,11 +139,11 @@ pub struct Stored {
     pub damaged: Vec<String>,
 }
 
-impl Stored {
+impl OfflineReplica {
     /// Returns the last position known to be committed in `group`, without loading the replica.
-    pub fn reach(
-        store: &dyn Snapshots,
-        log: &StoredLog,
+    pub(crate) fn last_committed(
+        store: &dyn SnapshotStore,
+        log: &ReadOnlyWal,
         group: GroupId,
     ) -> io::Result<Option<LogPosition>> {
         Ok(log.state(group).committed.max(store.list(group)?.first().copied()))
@@ -169,18 +151,18 @@ impl Stored {
 
     /// Reads a replica, including entries not known to be committed if `all` is set. `None`: its log
     /// continues from a missing or damaged snapshot.
-    pub fn read(
-        store: &dyn Snapshots,
-        log: &StoredLog,
+    pub(crate) fn read(
+        store: &dyn SnapshotStore,
+        log: &ReadOnlyWal,
         group: GroupId,
         all: bool,
-    ) -> Result<Option<Self>, OpenError> {
-        let refuse = |source| OpenError::of(group, source);
+    ) -> Result<Option<Self>, ShardRecoveryError> {
+        let refuse = |source| ShardRecoveryError::classify(group, source);
         let mut damaged = Vec::new();
         let listed = store.list(group).map_err(refuse)?;
         for snapshot in listed.into_iter().map(Some).chain([None]) {
-            let Some(after) = log.after(group, snapshot) else { continue };
-            let loaded = snapshot.map(|at| load(&mut *store.read(group, at)?)).transpose();
+            let Some(after) = log.range_after_snapshot(group, snapshot) else { continue };
+            let loaded = snapshot.map(|at| load_and_verify(&mut *store.open_reader(group, at)?)).transpose();
             let mut content = match loaded {
                 Ok(content) => content.unwrap_or_default(),
                 Err(SnapshotError::Io(source)) => return Err(refuse(source)),
@@ -194,7 +176,7 @@ impl Stored {
             let (mut next, end) = (after.start, if all { after.end } else { known });
             while next < end {
                 let entries = log.entries(group, next..end, limits::REPLAY_BYTES);
-                next = content.follow(next, entries.map_err(refuse)?).map_err(refuse)?;
+                next = content.apply_log_entries(next, entries.map_err(refuse)?).map_err(refuse)?;
             }
             let uncommitted = after.end - known;
             return Ok(Some(Self { content, committed, uncommitted, damaged }));

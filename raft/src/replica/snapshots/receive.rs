@@ -21,128 +21,132 @@ use steadfast_codec::types::LogPosition;
 
 use crate::replica::Shard;
 use crate::replica::rpc::messages::{
-    SnapshotBegin, SnapshotChunk, SnapshotFinish, check_target, decode_request, encode_answer,
+    SnapshotBeginRequest, SnapshotChunkRequest, SnapshotFinishRequest, check_target, decode_request, encode_response,
 };
 use crate::replica::rpc::snapshot_meta;
-use crate::replica::types::{RaftVote, Types, log_id};
-use crate::snapshot::{Manifest, SnapshotWriter, Tally};
+use crate::replica::types::{OpenraftTypeConfig, RaftVote, to_raft_log_id};
+use crate::snapshot::{SnapshotChunkHasher, SnapshotManifest, SnapshotWriter};
 use crate::sys::runtime;
-use crate::transport::frame::{Kind, Reason, Refused};
+use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 
 /// The incoming transfer, if any. A new one replaces a stalled one.
 #[derive(Debug, Default)]
-pub struct Receiving {
+pub(crate) struct SnapshotReceiveSlot {
     /// Fair, so chunks that arrive in order are written in order.
-    transfer: tokio::sync::Mutex<Option<Transfer>>,
+    transfer: tokio::sync::Mutex<Option<IncomingSnapshotTransfer>>,
 }
 
-struct Transfer {
+struct IncomingSnapshotTransfer {
     id: u64,
     vote: RaftVote,
-    manifest: Manifest,
-    tally: Tally,
+    manifest: SnapshotManifest,
+    tally: SnapshotChunkHasher,
     /// `None` where the replica turned out to have applied as much already.
     writer: Option<Box<dyn SnapshotWriter>>,
 }
 
 impl Shard {
-    /// Answers a message of a snapshot's transfer.
-    pub async fn receive(&self, kind: Kind, body: Bytes) -> Result<Bytes, Refused> {
-        if kind == Kind::SnapshotBegin {
+    pub(crate) async fn handle_snapshot_message(
+        &self,
+        kind: PeerRequestKind,
+        body: Bytes,
+    ) -> Result<Bytes, PeerRequestRefusal> {
+        if kind == PeerRequestKind::SnapshotBegin {
             let (to, begin) = decode_request(body)?;
-            check_target(to, self.me())?;
-            self.begin(begin).await?;
-            return Ok(encode_answer(&()));
+            check_target(to, self.replica_id())?;
+            self.handle_snapshot_begin(begin).await?;
+            return Ok(encode_response(&()));
         }
-        if kind == Kind::SnapshotChunk {
+        if kind == PeerRequestKind::SnapshotChunk {
             let (to, chunk) = decode_request(body)?;
-            check_target(to, self.me())?;
-            self.chunk(chunk).await?;
-            return Ok(encode_answer(&()));
+            check_target(to, self.replica_id())?;
+            self.handle_snapshot_chunk(chunk).await?;
+            return Ok(encode_response(&()));
         }
         let (to, finish) = decode_request(body)?;
-        check_target(to, self.me())?;
+        check_target(to, self.replica_id())?;
         // In a task of its own: the connection may break, and this handler with it, while openraft
         // installs; the slot must stay taken until it is done.
         let shard = self.clone();
-        let finished = runtime::spawn(async move { shard.finish(finish).await }).await;
-        let response = finished.map_err(|error| refused(&error))??;
-        Ok(encode_answer(&response))
+        let finished = runtime::spawn(async move { shard.handle_snapshot_finish(finish).await }).await;
+        let response = finished.map_err(|error| snapshot_refusal(&error))??;
+        Ok(encode_response(&response))
     }
 
-    async fn begin(&self, begin: SnapshotBegin) -> Result<(), Refused> {
-        let mut transfer = self.inner.receiving.transfer.lock().await;
+    async fn handle_snapshot_begin(&self, begin: SnapshotBeginRequest) -> Result<(), PeerRequestRefusal> {
+        let mut transfer = self.inner.incoming_snapshot.transfer.lock().await;
         // Abandon a stalled transfer first: its writer deletes what it wrote, and the next attempt
         // is usually for the same position.
         if let Some(stalled) = transfer.take().and_then(|stalled| stalled.writer) {
-            self.snapshots().abandon(stalled).await;
+            self.snapshots().abort_receive(stalled).await;
         }
         let position = begin.manifest.position;
         let has = Some(position) <= self.content().position;
         let writer = match has {
             true => None,
-            false => Some(self.snapshots().begin(position).await.map_err(|error| refused(&error))?),
+            false => Some(self.snapshots().begin_receive(position).await.map_err(|error| snapshot_refusal(&error))?),
         };
         tracing::info!(group = %self.group(), %position, skipped = has, "receiving a snapshot");
-        let SnapshotBegin { transfer: id, vote, manifest } = begin;
-        *transfer = Some(Transfer { id, vote, manifest, tally: Tally::default(), writer });
+        let SnapshotBeginRequest { transfer: id, vote, manifest } = begin;
+        *transfer =
+            Some(IncomingSnapshotTransfer { id, vote, manifest, tally: SnapshotChunkHasher::default(), writer });
         Ok(())
     }
 
-    async fn chunk(&self, chunk: SnapshotChunk) -> Result<(), Refused> {
-        let mut slot = self.inner.receiving.transfer.lock().await;
-        let transfer = current(&mut slot, chunk.transfer)?;
-        if chunk.number != transfer.tally.chunks() {
-            let text = format!("chunk {} came after {}", chunk.number, transfer.tally.chunks());
-            return Err(Refused::new(Reason::Malformed, text));
+    async fn handle_snapshot_chunk(&self, chunk: SnapshotChunkRequest) -> Result<(), PeerRequestRefusal> {
+        let mut slot = self.inner.incoming_snapshot.transfer.lock().await;
+        let transfer = current_transfer(&mut slot, chunk.transfer)?;
+        if chunk.number != transfer.tally.chunk_count() {
+            let text = format!("chunk {} came after {}", chunk.number, transfer.tally.chunk_count());
+            return Err(PeerRequestRefusal::new(PeerRefusalReason::Malformed, text));
         }
-        transfer.tally.add(&chunk.bytes);
+        transfer.tally.add_chunk(&chunk.bytes);
         let Some(writer) = transfer.writer.take() else { return Ok(()) };
         let writer =
-            self.snapshots().append(writer, chunk.bytes).await.map_err(|error| refused(&error))?;
+            self.snapshots().append_chunk(writer, chunk.bytes).await.map_err(|error| snapshot_refusal(&error))?;
         transfer.writer = Some(writer);
         Ok(())
     }
 
-    async fn finish(&self, finish: SnapshotFinish) -> Result<SnapshotResponse<Types>, Refused> {
-        let mut slot = self.inner.receiving.transfer.lock().await;
-        current(&mut slot, finish.transfer)?;
-        let Some(transfer) = slot.take() else { return Err(unknown()) };
-        let Transfer { vote, manifest, tally, writer, .. } = transfer;
+    async fn handle_snapshot_finish(
+        &self,
+        finish: SnapshotFinishRequest,
+    ) -> Result<SnapshotResponse<OpenraftTypeConfig>, PeerRequestRefusal> {
+        let mut slot = self.inner.incoming_snapshot.transfer.lock().await;
+        current_transfer(&mut slot, finish.transfer)?;
+        let Some(transfer) = slot.take() else { return Err(unknown_transfer_refusal()) };
+        let IncomingSnapshotTransfer { vote, manifest, tally, writer, .. } = transfer;
         let position = manifest.position;
         let Some(writer) = writer else {
-            return self.commit_to(vote, position).await?.ok_or_else(unknown);
+            return self.commit_via_heartbeat(vote, position).await?.ok_or_else(unknown_transfer_refusal);
         };
-        if tally.manifest(manifest.group, manifest.position, manifest.membership.clone())
-            != manifest
-        {
-            self.snapshots().abandon(writer).await;
+        if tally.to_manifest(manifest.group, manifest.position, manifest.membership.clone()) != manifest {
+            self.snapshots().abort_receive(writer).await;
             let text = "the chunks do not match the manifest";
-            return Err(Refused::new(Reason::Malformed, text));
+            return Err(PeerRequestRefusal::new(PeerRefusalReason::Malformed, text));
         }
         let meta = snapshot_meta(&manifest)?;
-        let data =
-            self.snapshots().finish(writer, manifest).await.map_err(|error| refused(&error))?;
-        if let Some(response) = self.commit_to(vote, position).await? {
+        let data = self.snapshots().finish_receive(writer, manifest).await.map_err(|error| snapshot_refusal(&error))?;
+        if let Some(response) = self.commit_via_heartbeat(vote, position).await? {
             return Ok(response);
         }
         let installed = self.raft().install_full_snapshot(vote, Snapshot { meta, snapshot: data });
-        installed.await.map_err(|fatal| halted(&fatal))?;
+        installed.await.map_err(|fatal| halted_refusal(&fatal))?;
         // A late append may have reached the position just before, and committed it: then nothing was installed.
-        self.commit_to(vote, position).await?.ok_or_else(unknown)
+        self.commit_via_heartbeat(vote, position).await?.ok_or_else(unknown_transfer_refusal)
     }
 
     /// Gives openraft the heartbeat of this leader that commits `position`. Returns the reply for the leader, once
     /// the vote and the log are synced; `None` if the log lacks that entry.
-    async fn commit_to(
+    async fn commit_via_heartbeat(
         &self,
         vote: RaftVote,
         position: LogPosition,
-    ) -> Result<Option<SnapshotResponse<Types>>, Refused> {
-        let last = Some(log_id(position));
+    ) -> Result<Option<SnapshotResponse<OpenraftTypeConfig>>, PeerRequestRefusal> {
+        let last = Some(to_raft_log_id(position));
         let entries = Vec::new();
         let beat = AppendEntriesRequest { vote, prev_log_id: last, entries, leader_commit: last };
-        Ok(match self.raft().append_entries(beat).await.map_err(|error| halted(&error))? {
+        Ok(match self.raft().append_entries(beat).await.map_err(|error| halted_refusal(&error))? {
             AppendEntriesResponse::Success => Some(SnapshotResponse { vote }),
             AppendEntriesResponse::HigherVote(vote) => Some(SnapshotResponse { vote }),
             AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => None,
@@ -150,23 +154,26 @@ impl Shard {
     }
 }
 
-fn current(slot: &mut Option<Transfer>, id: u64) -> Result<&mut Transfer, Refused> {
-    slot.as_mut().filter(|transfer| transfer.id == id).ok_or_else(unknown)
+fn current_transfer(
+    slot: &mut Option<IncomingSnapshotTransfer>,
+    id: u64,
+) -> Result<&mut IncomingSnapshotTransfer, PeerRequestRefusal> {
+    slot.as_mut().filter(|transfer| transfer.id == id).ok_or_else(unknown_transfer_refusal)
 }
 
-fn unknown() -> Refused {
-    Refused::new(Reason::NotNow, "that transfer is not in progress; start again")
+fn unknown_transfer_refusal() -> PeerRequestRefusal {
+    PeerRequestRefusal::new(PeerRefusalReason::NotNow, "that transfer is not in progress; start again")
 }
 
-fn halted(error: &impl std::error::Error) -> Refused {
-    Refused::new(Reason::Halted, error.to_string())
+fn halted_refusal(error: &impl std::error::Error) -> PeerRequestRefusal {
+    PeerRequestRefusal::new(PeerRefusalReason::Halted, error.to_string())
 }
 
-fn refused(error: &impl std::error::Error) -> Refused {
-    Refused::new(Reason::NotNow, format!("the snapshot cannot be stored: {error}"))
+fn snapshot_refusal(error: &impl std::error::Error) -> PeerRequestRefusal {
+    PeerRequestRefusal::new(PeerRefusalReason::NotNow, format!("the snapshot cannot be stored: {error}"))
 }
 
-impl std::fmt::Debug for Transfer {
+impl std::fmt::Debug for IncomingSnapshotTransfer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Transfer({} at {})", self.manifest.group, self.manifest.position)
     }

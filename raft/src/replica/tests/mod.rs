@@ -14,95 +14,99 @@ use openraft::RaftLogReader;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
 use openraft::testing::log::{StoreBuilder, Suite};
-use steadfast_codec::types::{Boot, DirectoryId, GroupId, LogPosition, NodeId, ReplicaId, ShardId};
+use steadfast_codec::types::{BootNumber, DirectoryId, GroupId, LogPosition, NodeId, ReplicaId, ShardId};
 use tokio::time::{Instant, sleep};
 
-use self::proposals::{ME, REPLICA, TIMERS, address, log, open, simulated, transport};
-use super::content::Content;
-use super::log::RaftLog;
-use super::log_time::Samples;
-use super::machine::{Machine, Replica};
-use super::rpc::messages::{decode_request, encode_answer};
+use self::proposals::{
+    ME, REPLICA, TIMERS, node_address, open_replica, run_simulated, start_transport, wal_with_sync_latency,
+};
+use super::content::ReplicaContent;
+use super::log::RaftLogStore;
+use super::log_time::PeerClockSamples;
+use super::machine::{ReplicaState, StateMachineAdapter};
+use super::rpc::messages::{decode_request, encode_response};
 use super::snapshots::ShardSnapshots;
-use super::snapshots::compaction::{SnapshotQueue, wait_for_turn};
-use super::time::ShardTime;
-use super::types::Types;
-use super::write::capacity::Capacity;
+use super::snapshots::compaction::{SnapshotQueue, acquire_snapshot_permit};
+use super::time::ShardClock;
+use super::types::OpenraftTypeConfig;
+use super::write::capacity::NodeMemoryCapacity;
 use super::write::propose::{self, ProposalError};
-use super::{Pacer, Shard};
-use crate::snapshot::{PlainSnapshots, Snapshots, Thread};
+use super::{ProposalPacer, Shard};
+use crate::snapshot::{DiskThread, PlainSnapshotStore, SnapshotStore};
 use crate::sys::clock::SimClock;
 use crate::sys::disk::{Disk, SimDisk};
-use crate::sys::net::sim::Fabric;
+use crate::sys::net::sim::SimNetwork;
 use crate::sys::runtime::{self, Task, watch};
-use crate::transport::Handler;
-use crate::transport::frame::Kind;
-use crate::wal::{self, LogEntry, Payload, Place, Pressure, Start, WalConfig};
+use crate::transport::PeerRequestHandler;
+use crate::transport::frame::PeerRequestKind;
+use crate::wal::{self, LogEntry, SnapshotDemand, WalConfig, WalEntryPayload, WalLocation, WalOpenMode};
 
 mod proposals;
 mod receive;
 mod snapshots;
 
-const GROUP: GroupId = GroupId::first(ShardId(1));
+const GROUP: GroupId = GroupId::first_attempt(ShardId(1));
 
-/// Builds stores on a simulated disk.
-struct Builder;
+struct SimStoreBuilder;
 
-impl StoreBuilder<Types, RaftLog, Machine, Task<std::io::Result<()>>> for Builder {
+impl StoreBuilder<OpenraftTypeConfig, RaftLogStore, StateMachineAdapter, Task<std::io::Result<()>>>
+    for SimStoreBuilder
+{
     async fn build(
         &self,
-    ) -> Result<(Task<std::io::Result<()>>, RaftLog, Machine), openraft::StorageError<Types>> {
+    ) -> Result<
+        (Task<std::io::Result<()>>, RaftLogStore, StateMachineAdapter),
+        openraft::StorageError<OpenraftTypeConfig>,
+    > {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
         let directory = PathBuf::from("/data/log");
         disk.create_dir_all(&directory).expect("a simulated disk has room");
-        let place = Place { disk: Arc::clone(&disk), directory, id: DirectoryId(1), boot: Boot(1) };
-        let config =
-            WalConfig { segment_bytes: 16 << 20, segments_max: 4, memory_bytes_max: 64 << 20 };
-        let (wal, writer) = wal::open(&place, Start::First, config).expect("the directory is new");
-        let log = wal.group(GROUP);
-        let store: Arc<dyn Snapshots> = Arc::new(
-            PlainSnapshots::open(disk, Path::new("/data/snapshots")).expect("there is room"),
-        );
+        let place = WalLocation { disk: Arc::clone(&disk), directory, id: DirectoryId(1), boot: BootNumber(1) };
+        let config = WalConfig { segment_bytes: 16 << 20, segments_max: 4, memory_bytes_max: 64 << 20 };
+        let (wal, writer) = wal::open_wal(&place, WalOpenMode::Create, config).expect("the directory is new");
+        let log = wal.group_log(GROUP);
+        let store: Arc<dyn SnapshotStore> =
+            Arc::new(PlainSnapshotStore::open(disk, Path::new("/data/snapshots")).expect("there is room"));
         let clock = Arc::new(SimClock::new(1_000_000));
-        let time = Arc::new(ShardTime::new(NodeId(1), clock, Arc::<Mutex<Samples>>::default()));
-        let machine = Machine {
-            replica: Arc::new(Replica::new(
+        let time = Arc::new(ShardClock::new(NodeId(1), clock, Arc::<Mutex<PeerClockSamples>>::default()));
+        let machine = StateMachineAdapter {
+            replica: Arc::new(ReplicaState::new(
                 GROUP,
-                Content::default(),
-                Thread::Runtime,
-                Capacity::default(),
+                ReplicaContent::default(),
+                DiskThread::Runtime,
+                NodeMemoryCapacity::default(),
                 1 << 20,
             )),
             snapshots: ShardSnapshots::new(GROUP, store, log.clone()),
             time,
-            turns: SnapshotQueue::default(),
+            snapshot_queue: SnapshotQueue::default(),
         };
-        Ok((runtime::spawn(writer.run_task(|| Duration::from_millis(1))), RaftLog(log), machine))
+        Ok((runtime::spawn(writer.run_task(|| Duration::from_millis(1))), RaftLogStore(log), machine))
     }
 }
 
 #[test]
-fn the_store_passes_the_suite_of_openraft() {
+fn store_passes_the_openraft_storage_suite() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .start_paused(true)
         .build()
         .expect("a runtime needs nothing");
-    let passed = runtime.block_on(runtime::with_seed(7, Suite::test_all(Builder)));
+    let passed = runtime.block_on(runtime::with_seed(7, Suite::test_all(SimStoreBuilder)));
     passed.expect("the suite passes");
 }
 
 #[test]
-fn what_follows_a_gap_is_not_sent() {
+fn entries_after_a_log_gap_are_not_sent() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .start_paused(true)
         .build()
         .expect("a runtime needs nothing");
     runtime.block_on(runtime::with_seed(8, async {
-        let (_writer, mut log, _machine) = Builder.build().await.expect("it is new");
+        let (_writer, mut log, _machine) = SimStoreBuilder.build().await.expect("it is new");
         let at = |index| LogPosition { index, ..LogPosition::default() };
-        let entries = (0..9).map(|i| LogEntry { position: at(i), payload: Payload::Blank });
+        let entries = (0..9).map(|i| LogEntry { position: at(i), payload: WalEntryPayload::Blank });
         log.0.append(entries.collect(), Box::new(|| ())).await.expect("the log is open");
         log.0.purge(at(3)).await.expect("the log is open");
         let mut sent = async |first| {
@@ -114,68 +118,65 @@ fn what_follows_a_gap_is_not_sent() {
     }));
 }
 
-fn forward(reason: ForwardReason) -> ForwardToLeader<Types> {
+fn forward_to_leader(reason: ForwardReason) -> ForwardToLeader<OpenraftTypeConfig> {
     ForwardToLeader { leader_id: None, leader_node: None, reason }
 }
 
 #[test]
-fn a_forward_was_never_appended() {
-    for reason in
-        [ForwardReason::NotLeader, ForwardReason::LeadershipTransfer, ForwardReason::LeaseExpired]
-    {
-        let error = ClientWriteError::ForwardToLeader(forward(reason));
-        assert_eq!(propose::of_write(&error), ProposalError::NotLeader);
+fn forward_to_leader_error_means_not_appended() {
+    for reason in [ForwardReason::NotLeader, ForwardReason::LeadershipTransfer, ForwardReason::LeaseExpired] {
+        let error = ClientWriteError::ForwardToLeader(forward_to_leader(reason));
+        assert_eq!(propose::classify_write_error(&error), ProposalError::NotLeader);
     }
 }
 
 #[test]
-fn what_was_appended_and_lost_is_unknown() {
-    let error = ClientWriteError::LogEntryDiscarded(forward(ForwardReason::NotLeader));
-    assert_eq!(propose::of_write(&error), ProposalError::LeaderChanged);
+fn appended_then_discarded_entry_has_an_unknown_outcome() {
+    let error = ClientWriteError::LogEntryDiscarded(forward_to_leader(ForwardReason::NotLeader));
+    assert_eq!(propose::classify_write_error(&error), ProposalError::LeaderChanged);
 }
 
 const SHARDS: u32 = 5;
 
-/// When which group's heartbeat came.
-type Heard = Arc<Mutex<Vec<(Instant, GroupId)>>>;
+type HeartbeatArrivals = Arc<Mutex<Vec<(Instant, GroupId)>>>;
 
 /// A follower in every group, which grants each vote and agrees to each append.
-fn follower(heard: &Heard) -> Handler {
+fn agreeable_follower(heard: &HeartbeatArrivals) -> PeerRequestHandler {
     let heard = Arc::clone(heard);
     Arc::new(move |incoming| {
-        let answer = if incoming.kind == Kind::Append {
-            let append = decode_request::<AppendEntriesRequest<Types>>(incoming.body).unwrap().1;
+        let response = if incoming.kind == PeerRequestKind::Append {
+            let append = decode_request::<AppendEntriesRequest<OpenraftTypeConfig>>(incoming.body).unwrap().1;
             if append.entries.is_empty() && append.leader_commit == append.prev_log_id {
                 heard.lock().unwrap().push((Instant::now(), incoming.group));
             }
-            encode_answer(&AppendEntriesResponse::<Types>::Success)
+            encode_response(&AppendEntriesResponse::<OpenraftTypeConfig>::Success)
         } else {
-            let vote = decode_request::<VoteRequest<Types>>(incoming.body).unwrap().1;
-            encode_answer(&VoteResponse::<Types>::new(vote.vote, None, true))
+            let vote = decode_request::<VoteRequest<OpenraftTypeConfig>>(incoming.body).unwrap().1;
+            encode_response(&VoteResponse::<OpenraftTypeConfig>::new(vote.vote, None, true))
         };
-        Box::pin(std::future::ready(Ok(answer)))
+        Box::pin(std::future::ready(Ok(response)))
     })
 }
 
 #[tokio::test(start_paused = true)]
 async fn heartbeats_of_all_shards_arrive_together_and_keep_leaders() {
-    simulated(async {
-        let (fabric, heard) = (Fabric::new(1), Heard::default());
-        let unasked: Handler = Arc::new(|_| panic!("the leader is asked nothing"));
-        let leader = transport(&fabric, ME, unasked).await;
+    run_simulated(async {
+        let (fabric, heard) = (SimNetwork::new(1), HeartbeatArrivals::default());
+        let unasked: PeerRequestHandler = Arc::new(|_| panic!("the leader is asked nothing"));
+        let leader = start_transport(&fabric, ME, unasked).await;
         let other = NodeId(2);
-        let answering = transport(&fabric, other, follower(&heard)).await;
-        leader.set_peers(&BTreeMap::from([(other, address(other))]));
-        answering.set_peers(&BTreeMap::from([(ME, address(ME))]));
+        let answering = start_transport(&fabric, other, agreeable_follower(&heard)).await;
+        leader.set_peers(&BTreeMap::from([(other, node_address(other))]));
+        answering.set_peers(&BTreeMap::from([(ME, node_address(ME))]));
         while !leader.peer(other).unwrap().is_connected() {
             sleep(Duration::from_millis(1)).await;
         }
-        let (wal, pacer) = (log(Duration::from_millis(1)), Pacer::default());
+        let (wal, pacer) = (wal_with_sync_latency(Duration::from_millis(1)), ProposalPacer::default());
         let mut shards = Vec::new();
         for number in 1..=SHARDS {
-            let shard = open(number, &wal, &pacer, leader.clone()).await;
-            shard.found(&[REPLICA, ReplicaId::new(other, 1)]).await.unwrap();
-            while !shard.leads() {
+            let shard = open_replica(number, &wal, &pacer, leader.clone()).await;
+            shard.initialize_group(&[REPLICA, ReplicaId::new(other, 1)]).await.unwrap();
+            while !shard.is_leader() {
                 sleep(Duration::from_millis(7)).await;
             }
             shards.push(shard);
@@ -187,7 +188,7 @@ async fn heartbeats_of_all_shards_arrive_together_and_keep_leaders() {
         heard.lock().unwrap().clear();
         for _ in 0..50 {
             let before = Instant::now();
-            shards.iter().for_each(Shard::beat);
+            shards.iter().for_each(Shard::trigger_heartbeats);
             sleep(TIMERS.heartbeat).await;
             // Each group's heartbeat arrives at once, with none skipped and none extra.
             let mut beat = std::mem::take(&mut *heard.lock().unwrap());
@@ -204,14 +205,14 @@ async fn heartbeats_of_all_shards_arrive_together_and_keep_leaders() {
 }
 
 #[tokio::test]
-async fn of_those_that_are_asked_one_at_most_is_before_a_pressed_one() {
+async fn log_pressure_snapshot_waits_for_at_most_one_requested_snapshot() {
     let turns = SnapshotQueue::default();
-    let turn = turns.pressed().await;
-    let mut asked = [(); 3].map(|()| Box::pin(turns.asked()));
+    let turn = turns.acquire_for_log_pressure().await;
+    let mut asked = [(); 3].map(|()| Box::pin(turns.acquire_for_request()));
     for one in &mut asked {
         assert!(poll!(one).is_pending());
     }
-    let mut pressed = Box::pin(turns.pressed());
+    let mut pressed = Box::pin(turns.acquire_for_log_pressure());
     assert!(poll!(&mut pressed).is_pending());
     drop(turn);
     let [first, second, third] = asked;
@@ -229,27 +230,27 @@ async fn of_those_that_are_asked_one_at_most_is_before_a_pressed_one() {
 #[tokio::test]
 async fn snapshots_load_two_at_a_time_and_never_beside_a_write() {
     let turns = SnapshotQueue::default();
-    let first = turns.loading().await;
-    assert!(turns.pressed().now_or_never().is_none(), "a write waits for a load");
-    let second = turns.loading().now_or_never().expect("two load at once");
-    assert!(turns.loading().now_or_never().is_none(), "a third waits");
+    let first = turns.acquire_for_load().await;
+    assert!(turns.acquire_for_log_pressure().now_or_never().is_none(), "a write waits for a load");
+    let second = turns.acquire_for_load().now_or_never().expect("two load at once");
+    assert!(turns.acquire_for_load().now_or_never().is_none(), "a third waits");
     drop((first, second));
-    let _writing = turns.pressed().await;
-    assert!(turns.loading().now_or_never().is_none(), "a load waits for a write");
+    let _writing = turns.acquire_for_log_pressure().await;
+    assert!(turns.acquire_for_load().now_or_never().is_none(), "a load waits for a write");
 }
 
 #[tokio::test]
-async fn waiting_snapshot_moves_up_when_its_log_fills() {
+async fn queued_snapshot_gets_priority_when_its_log_fills() {
     let turns = SnapshotQueue::default();
-    let turn = turns.pressed().await;
-    let mut asked = [(); 3].map(|()| Box::pin(turns.asked()));
+    let turn = turns.acquire_for_log_pressure().await;
+    let mut asked = [(); 3].map(|()| Box::pin(turns.acquire_for_request()));
     for one in &mut asked {
         assert!(poll!(one).is_pending());
     }
-    let (pressure, mut pressed) = watch::channel(Pressure::default());
-    let mut waits = Box::pin(wait_for_turn(&turns, &mut pressed, GROUP));
+    let (pressure, mut pressed) = watch::channel(SnapshotDemand::default());
+    let mut waits = Box::pin(acquire_snapshot_permit(&turns, &mut pressed, GROUP));
     assert!(poll!(&mut waits).is_pending());
-    pressure.send_replace(Pressure { due: vec![GROUP], ..Pressure::default() });
+    pressure.send_replace(SnapshotDemand { due: vec![GROUP], ..SnapshotDemand::default() });
     assert!(poll!(&mut waits).is_pending());
     drop(turn);
     let [first, mut second, _third] = asked;
@@ -257,7 +258,7 @@ async fn waiting_snapshot_moves_up_when_its_log_fills() {
     assert!((&mut second).now_or_never().is_none(), "the pressed one is next");
     assert!(waits.await.is_some());
     // A closed log needs no compaction.
-    pressure.send_replace(Pressure::default());
+    pressure.send_replace(SnapshotDemand::default());
     drop((pressure, second));
-    assert!(wait_for_turn(&turns, &mut pressed, GROUP).await.is_none());
+    assert!(acquire_snapshot_permit(&turns, &mut pressed, GROUP).await.is_none());
 }

@@ -3,85 +3,83 @@
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{
-    ClusterId, Epoch, Key, Release, ReplicaId, Sequence, Slot, Term, Value,
+    ClusterId, Key, LeaderTerm, MapEpoch, ReleaseVersion, ReplicaId, Slot, Value, WalSequence,
 };
-use steadfast_state::entry::call::Call;
-use steadfast_state::entry::eviction::Policy;
+use steadfast_state::entry::call::RedisCall;
+use steadfast_state::entry::eviction::EvictionPolicy;
 use steadfast_state::entry::request::{BatchOptions, KeyCommand, WriteRequest};
-use steadfast_state::entry::{Command, codec};
+use steadfast_state::entry::{LogCommand, codec};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
-use crate::replica::network::Network;
-use crate::replica::write::pacer::Pacer;
-use crate::replica::write::propose::Submitted;
-use crate::replica::{Parts, Shard, Timers};
-use crate::sys::net::Address;
-use crate::sys::net::sim::Fabric;
-use crate::transport::boots::Boots;
-use crate::transport::exchange::Exchange;
-use crate::transport::hello::{Member, PeerInfo};
-use crate::transport::{Callbacks, Handler, Transport};
+use crate::replica::network::ReplicaNetwork;
+use crate::replica::write::pacer::ProposalPacer;
+use crate::replica::write::propose::ProposalHandle;
+use crate::replica::{RaftTimers, Shard, ShardOpenParams};
+use crate::sys::net::PeerAddress;
+use crate::sys::net::sim::SimNetwork;
+use crate::transport::boots::BootChain;
+use crate::transport::exchange::StatusExchange;
+use crate::transport::hello::{ClusterMemberId, HandshakeInfo};
+use crate::transport::{PeerRequestHandler, PeerTransport, TransportCallbacks};
 use crate::wal::Wal;
 
 pub(super) const ME: NodeId = NodeId(1);
 pub(super) const REPLICA: ReplicaId = ReplicaId::new(ME, 1);
-pub(super) const TIMERS: Timers = Timers {
+pub(super) const TIMERS: RaftTimers = RaftTimers {
     heartbeat: Duration::from_millis(100),
     election_min: Duration::from_millis(400),
     election_max: Duration::from_millis(600),
 };
 
-/// A log on a disk that takes so long to sync.
-pub(super) fn log(sync_latency: Duration) -> Wal {
+pub(super) fn wal_with_sync_latency(sync_latency: Duration) -> Wal {
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
     let directory = PathBuf::from("/log");
-    let place = Place { disk, directory, id: DirectoryId(1), boot: Boot(1) };
+    let place = WalLocation { disk, directory, id: DirectoryId(1), boot: BootNumber(1) };
     let config = WalConfig { segment_bytes: 64 << 20, segments_max: 4, memory_bytes_max: 64 << 20 };
-    let (wal, writer) = wal::open(&place, Start::First, config).unwrap();
+    let (wal, writer) = wal::open_wal(&place, WalOpenMode::Create, config).unwrap();
     runtime::spawn(writer.run_task(move || sync_latency));
     wal
 }
 
-/// Returns the transport of a node with this handler.
-pub(super) async fn transport(fabric: &Fabric, node: NodeId, handle: Handler) -> Transport {
-    let presented = PeerInfo {
-        member: Some(Member { cluster: ClusterId(1), node }),
+pub(super) async fn start_transport(fabric: &SimNetwork, node: NodeId, handle: PeerRequestHandler) -> PeerTransport {
+    let presented = HandshakeInfo {
+        member: Some(ClusterMemberId { cluster: ClusterId(1), node }),
         directory: DirectoryId(node.0.into()),
-        boots: Boots::first(DirectoryId(node.0.into()), 1),
-        recovered: Sequence(0),
-        synced: Sequence(0),
+        boots: BootChain::with_first_boot(DirectoryId(node.0.into()), 1),
+        recovered: WalSequence(0),
+        synced: WalSequence(0),
         lease: TIMERS.election_max,
-        peer: address(node),
+        peer: node_address(node),
         http: String::new(),
         zone: String::new(),
         build: String::new(),
     };
-    let callbacks = Callbacks {
+    let callbacks = TransportCallbacks {
         has_left: Arc::new(|_| false),
-        is_news: Arc::new(|_| false),
-        present: Arc::new(move || presented.clone()),
+        is_newer_than_map: Arc::new(|_| false),
+        handshake_info: Arc::new(move || presented.clone()),
         accept: Arc::new(|_| Ok(())),
-        make_exchange: Arc::new(Exchange::default),
-        take_exchange: Arc::new(|_, _| Ok(())),
-        lost: Arc::new(|_| ()),
+        make_exchange: Arc::new(StatusExchange::default),
+        on_exchange: Arc::new(|_, _| Ok(())),
+        on_peer_lost: Arc::new(|_| ()),
         handle,
     };
-    let net = Arc::new(fabric.host(&format!("h{node}")));
-    Transport::start(net, &address(node), Default::default(), callbacks).await.unwrap()
+    let net = Arc::new(fabric.host_network(&format!("h{node}")));
+    PeerTransport::start(net, &node_address(node), Default::default(), callbacks).await.unwrap()
 }
 
-pub(super) fn address(node: NodeId) -> Address {
-    Address(format!("h{node}:1"))
+pub(super) fn node_address(node: NodeId) -> PeerAddress {
+    PeerAddress(format!("h{node}:1"))
 }
 
 /// Opens the replica of a shard on node 1.
-pub(super) async fn open(number: u32, wal: &Wal, pacer: &Pacer, transport: Transport) -> Shard {
-    let (group, disk) = (GroupId::first(ShardId(number)), Arc::new(SimDisk::new(2)));
-    let log = wal.group(group);
-    let store = Arc::new(PlainSnapshots::open(disk, Path::new("/snapshots")).unwrap());
-    let time = ShardTime::new(ME, Arc::new(SimClock::new(1_000_000)), Arc::default());
-    let parts = Parts {
+pub(super) async fn open_replica(number: u32, wal: &Wal, pacer: &ProposalPacer, transport: PeerTransport) -> Shard {
+    let (group, disk) = (GroupId::first_attempt(ShardId(number)), Arc::new(SimDisk::new(2)));
+    let log = wal.group_log(group);
+    let store = Arc::new(PlainSnapshotStore::open(disk, Path::new("/snapshots")).unwrap());
+    let time = ShardClock::new(ME, Arc::new(SimClock::new(1_000_000)), Arc::default());
+    let parts = ShardOpenParams {
         long_reads: Arc::new(tokio::sync::Semaphore::new(1)),
         history_bytes_max: 1 << 20,
         group,
@@ -89,40 +87,40 @@ pub(super) async fn open(number: u32, wal: &Wal, pacer: &Pacer, transport: Trans
         timers: TIMERS,
         snapshots: ShardSnapshots::new(group, store, log.clone()),
         log,
-        content: Content::default(),
-        network: Network::new(transport, group, REPLICA, Arc::new(|_| ())),
+        content: ReplicaContent::default(),
+        network: ReplicaNetwork::new(transport, group, REPLICA, Arc::new(|_| ())),
         time: Arc::new(time),
-        promised: TIMERS.election_max,
+        longest_lease: TIMERS.election_max,
         reads_wait: Arc::default(),
-        pressure: wal.pressure(),
+        pressure: wal.watch_snapshot_demand(),
         pacer: pacer.clone(),
         capacity: Default::default(),
-        turns: SnapshotQueue::default(),
+        snapshot_queue: SnapshotQueue::default(),
     };
     Shard::open(parts).await.unwrap()
 }
 
-/// Founds a shard that has one replica, leads, and owns all slots.
-async fn shard(number: u32, wal: &Wal, pacer: &Pacer) -> Shard {
-    let unasked: Handler = Arc::new(|_| panic!("a replica alone is asked nothing"));
-    let transport = transport(&Fabric::new(1), ME, unasked).await;
-    let shard = open(number, wal, pacer, transport).await;
-    shard.found(&[REPLICA]).await.unwrap();
-    while !shard.leads() {
+/// It leads, and owns all slots.
+async fn single_replica_shard(number: u32, wal: &Wal, pacer: &ProposalPacer) -> Shard {
+    let unasked: PeerRequestHandler = Arc::new(|_| panic!("a replica alone is asked nothing"));
+    let transport = start_transport(&SimNetwork::new(1), ME, unasked).await;
+    let shard = open_replica(number, wal, pacer, transport).await;
+    shard.initialize_group(&[REPLICA]).await.unwrap();
+    while !shard.is_leader() {
         sleep(Duration::from_millis(10)).await;
     }
     let all = Slot::new(0).unwrap()..=Slot::new(16_383).unwrap();
-    let own = submit(&shard, wal, Command::Own { slots: vec![all], epoch: Epoch(1) });
+    let own = submit(&shard, wal, LogCommand::OwnSlots { slots: vec![all], epoch: MapEpoch(1) });
     own.reply.await.unwrap().unwrap();
     shard
 }
 
-fn submit(shard: &Shard, wal: &Wal, command: Command) -> Submitted {
-    shard.inner.proposer.submit(command, wal.admit(1).unwrap()).unwrap()
+fn submit(shard: &Shard, wal: &Wal, command: LogCommand) -> ProposalHandle {
+    shard.inner.proposer.submit(command, wal.reserve_for_proposal(1).unwrap()).unwrap()
 }
 
-fn put(value: usize) -> Command {
-    Command::Write(
+fn put_command(value: usize) -> LogCommand {
+    LogCommand::Write(
         KeyCommand::Put {
             key: Key::try_from(Bytes::from_static(b"k")).unwrap(),
             value: Value::try_from(Bytes::from(vec![7; value])).unwrap(),
@@ -133,85 +131,86 @@ fn put(value: usize) -> Command {
 }
 
 /// Runs a test with its seed, within a simulated minute.
-pub(super) async fn simulated(test: impl Future<Output = ()>) {
+pub(super) async fn run_simulated(test: impl Future<Output = ()>) {
     let bounded = timeout(Duration::from_secs(60), test);
     runtime::with_seed(1, bounded).await.expect("a minute is enough");
 }
 
 #[tokio::test(start_paused = true)]
 async fn commands_are_applied_in_the_order_of_submission() {
-    simulated(async {
-        let wal = log(Duration::from_millis(1));
-        let shard = shard(1, &wal, &Pacer::default()).await;
+    run_simulated(async {
+        let wal = wal_with_sync_latency(Duration::from_millis(1));
+        let shard = single_replica_shard(1, &wal, &ProposalPacer::default()).await;
         let commands = 3 * limits::ENTRY_COMMANDS_MAX;
-        let before = shard.counts();
-        let submitted: Vec<_> = (0..commands).map(|_| submit(&shard, &wal, put(1))).collect();
+        let before = shard.stats();
+        let submitted: Vec<_> = (0..commands).map(|_| submit(&shard, &wal, put_command(1))).collect();
         let mut applied = Vec::new();
         for submitted in submitted {
             applied.push(submitted.reply.await.unwrap().unwrap().reply.applied);
         }
         assert!(applied.is_sorted_by(|a, b| a < b));
         // As few entries as their bound allows.
-        assert_eq!(shard.counts().entries - before.entries, 3);
+        assert_eq!(shard.stats().entries - before.entries, 3);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_entry_is_bounded_in_bytes() {
-    simulated(async {
-        let wal = log(Duration::from_millis(1));
-        let shard = shard(1, &wal, &Pacer::default()).await;
-        let besides = codec::command_bytes(&put(0));
+async fn proposed_entries_respect_the_byte_limit() {
+    run_simulated(async {
+        let wal = wal_with_sync_latency(Duration::from_millis(1));
+        let shard = single_replica_shard(1, &wal, &ProposalPacer::default()).await;
+        let besides = codec::command_bytes(&put_command(0));
         // Of the second kind two would fit, were it not for the entry's own header.
         for large in [limits::ENTRY_BYTES_MAX / 2, limits::ENTRY_BYTES_MAX / 2 - besides] {
-            let before = shard.counts();
-            let submitted: Vec<_> = (0..4).map(|_| submit(&shard, &wal, put(large))).collect();
+            let before = shard.stats();
+            let submitted: Vec<_> = (0..4).map(|_| submit(&shard, &wal, put_command(large))).collect();
             for submitted in submitted {
                 submitted.reply.await.unwrap().unwrap();
             }
-            assert_eq!(shard.counts().entries - before.entries, 4);
+            assert_eq!(shard.stats().entries - before.entries, 4);
         }
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outstanding_entry_does_not_hold_other_shards() {
-    simulated(async {
-        let (quick, slow) = (log(Duration::from_millis(1)), log(Duration::from_secs(2)));
-        let pacer = Pacer::default();
-        let held = shard(1, &slow, &pacer).await;
-        let other = shard(2, &quick, &pacer).await;
-        let mut outstanding = submit(&held, &slow, put(1)).reply;
+async fn outstanding_entry_does_not_block_other_shards() {
+    run_simulated(async {
+        let (quick, slow) =
+            (wal_with_sync_latency(Duration::from_millis(1)), wal_with_sync_latency(Duration::from_secs(2)));
+        let pacer = ProposalPacer::default();
+        let held = single_replica_shard(1, &slow, &pacer).await;
+        let other = single_replica_shard(2, &quick, &pacer).await;
+        let mut outstanding = submit(&held, &slow, put_command(1)).reply;
         sleep(Duration::from_millis(10)).await;
         // Commands queued behind it are counted, but cause no wait.
-        let queued: Vec<_> = (0..50).map(|_| submit(&held, &slow, put(1))).collect();
+        let queued: Vec<_> = (0..50).map(|_| submit(&held, &slow, put_command(1))).collect();
         let before = Instant::now();
         for _ in 0..20 {
-            submit(&other, &quick, put(1)).reply.await.unwrap().unwrap();
+            submit(&other, &quick, put_command(1)).reply.await.unwrap().unwrap();
         }
         assert!(before.elapsed() < Duration::from_secs(1), "{:?}", before.elapsed());
         assert!(outstanding.try_recv().is_err());
-        let before = held.counts();
+        let before = held.stats();
         for submitted in queued {
             submitted.reply.await.unwrap().unwrap();
         }
-        assert_eq!(held.counts().entries - before.entries, 1);
+        assert_eq!(held.stats().entries - before.entries, 1);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_command_withdrawn_in_the_queue_is_never_applied() {
-    simulated(async {
-        let wal = log(Duration::from_millis(20));
-        let shard = shard(1, &wal, &Pacer::default()).await;
-        let first = submit(&shard, &wal, put(1));
+    run_simulated(async {
+        let wal = wal_with_sync_latency(Duration::from_millis(20));
+        let shard = single_replica_shard(1, &wal, &ProposalPacer::default()).await;
+        let first = submit(&shard, &wal, put_command(1));
         sleep(Duration::from_millis(1)).await;
-        let (second, third) = (submit(&shard, &wal, put(1)), submit(&shard, &wal, put(1)));
-        assert!(second.ticket.take());
-        assert!(!first.ticket.take());
+        let (second, third) = (submit(&shard, &wal, put_command(1)), submit(&shard, &wal, put_command(1)));
+        assert!(second.claim.try_claim());
+        assert!(!first.claim.try_claim());
         let first = first.reply.await.unwrap().unwrap().reply.applied;
         let third = third.reply.await.unwrap().unwrap().reply.applied;
         assert_eq!(third.0, first.0 + 1);
@@ -222,52 +221,53 @@ async fn a_command_withdrawn_in_the_queue_is_never_applied() {
 
 #[tokio::test(start_paused = true)]
 async fn a_tick_moves_time_on_without_commands() {
-    simulated(async {
-        let wal = log(Duration::from_millis(1));
-        let shard = shard(1, &wal, &Pacer::default()).await;
+    run_simulated(async {
+        let wal = wal_with_sync_latency(Duration::from_millis(1));
+        let shard = single_replica_shard(1, &wal, &ProposalPacer::default()).await;
         let now = shard.content().state.now();
         sleep(Duration::from_secs(1)).await;
-        let mut progress = shard.progress();
-        shard.inner.proposer.tick();
+        let mut progress = shard.watch_progress();
+        shard.inner.proposer.request_tick();
         progress.wait_for(|progress| now < progress.now).await.unwrap();
-        assert_eq!(shard.content().state.applied().0, 0);
+        assert_eq!(shard.content().state.revision().0, 0);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_shard_that_stops_leaves_the_pace_to_the_others() {
-    simulated(async {
-        let (quick, slow) = (log(Duration::from_millis(1)), log(Duration::from_secs(2)));
-        let pacer = Pacer::default();
-        let stopping = shard(1, &slow, &pacer).await;
-        let other = shard(2, &quick, &pacer).await;
-        let lost: Vec<_> = (0..50).map(|_| submit(&stopping, &slow, put(1))).collect();
+async fn stopped_shard_does_not_stall_the_pacer() {
+    run_simulated(async {
+        let (quick, slow) =
+            (wal_with_sync_latency(Duration::from_millis(1)), wal_with_sync_latency(Duration::from_secs(2)));
+        let pacer = ProposalPacer::default();
+        let stopping = single_replica_shard(1, &slow, &pacer).await;
+        let other = single_replica_shard(2, &quick, &pacer).await;
+        let lost: Vec<_> = (0..50).map(|_| submit(&stopping, &slow, put_command(1))).collect();
         sleep(Duration::from_millis(10)).await;
-        let queued: Vec<_> = (0..50).map(|_| submit(&stopping, &slow, put(1))).collect();
+        let queued: Vec<_> = (0..50).map(|_| submit(&stopping, &slow, put_command(1))).collect();
         stopping.stop().await;
         // The loop is told to end and has not yet: this one is still queued, and dropped with it.
-        let late = submit(&stopping, &slow, put(1));
+        let late = submit(&stopping, &slow, put_command(1));
         for submitted in lost.into_iter().chain(queued).chain([late]) {
             assert!(matches!(submitted.reply.await, Err(_) | Ok(Err(_))));
         }
-        assert_eq!(pacer.queued_now(), 0);
-        submit(&other, &quick, put(1)).reply.await.unwrap().unwrap();
+        assert_eq!(pacer.queued_count(), 0);
+        submit(&other, &quick, put_command(1)).reply.await.unwrap().unwrap();
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stale_read_is_as_old_as_the_state_that_it_saw() {
-    simulated(async {
-        let (wal, took) = (log(Duration::from_millis(1)), Duration::from_secs(2));
-        let shard = shard(1, &wal, &Pacer::default()).await;
+async fn stale_read_reports_the_age_of_the_state_it_read() {
+    run_simulated(async {
+        let (wal, took) = (wal_with_sync_latency(Duration::from_millis(1)), Duration::from_secs(2));
+        let shard = single_replica_shard(1, &wal, &ProposalPacer::default()).await;
         // The replica is confirmed again and again meanwhile.
         let slow = || async {
             sleep(took).await;
             Ok(())
         };
-        let read = shard.stale(slow, None, tokio::time::Instant::now() + 5 * took).await;
+        let read = shard.read_within_staleness(slow, None, tokio::time::Instant::now() + 5 * took).await;
         let ((), age) = read.expect("it leads");
         assert!(took <= age, "{age:?}");
     })
@@ -276,25 +276,25 @@ async fn a_stale_read_is_as_old_as_the_state_that_it_saw() {
 
 /// Peers of a later release may know it, so going on would split the replicas.
 #[tokio::test(start_paused = true)]
-async fn a_replica_stops_at_what_a_later_release_wrote() {
-    let made_up = Call { operation: 60_000, words: vec!["k".into()] };
-    let later = Release { minor: Release::LATEST.minor + 1, ..Release::LATEST };
-    let batch = |calls: Vec<Call>, release| {
+async fn replica_halts_at_an_entry_from_a_later_release() {
+    let made_up = RedisCall { operation: 60_000, args: vec!["k".into()] };
+    let later = ReleaseVersion { minor: ReleaseVersion::LATEST.minor + 1, ..ReleaseVersion::LATEST };
+    let batch = |calls: Vec<RedisCall>, release| {
         WriteRequest::batch(Vec::new(), calls, BatchOptions { release, ..Default::default() })
     };
     for (batch, why) in [
-        (batch(vec![made_up], Release::FIRST), "operation 60000 is unknown"),
+        (batch(vec![made_up], ReleaseVersion::FIRST), "operation 60000 is unknown"),
         (batch(Vec::new(), later), &format!("it needs release {later}")),
     ] {
-        simulated(async {
-            let wal = log(Duration::from_millis(1));
-            let shard = shard(1, &wal, &Pacer::default()).await;
+        run_simulated(async {
+            let wal = wal_with_sync_latency(Duration::from_millis(1));
+            let shard = single_replica_shard(1, &wal, &ProposalPacer::default()).await;
             let position = shard.content().position;
-            let submitted = [Command::Write(batch), put(1)].map(|it| submit(&shard, &wal, it));
-            for Submitted { reply, .. } in submitted {
+            let submitted = [LogCommand::Write(batch), put_command(1)].map(|it| submit(&shard, &wal, it));
+            for ProposalHandle { reply, .. } in submitted {
                 assert!(!matches!(reply.await, Ok(Ok(_))), "it went on");
             }
-            assert!(shard.halted().is_some_and(|it| it.contains(why)), "{:?}", shard.halted());
+            assert!(shard.halt_reason().is_some_and(|it| it.contains(why)), "{:?}", shard.halt_reason());
             assert_eq!(shard.content().position, position);
         })
         .await;
@@ -304,17 +304,14 @@ async fn a_replica_stops_at_what_a_later_release_wrote() {
 /// Since then the shard may have grown under another leader, and that budget would evict it all.
 #[tokio::test(start_paused = true)]
 async fn a_memory_budget_ends_with_its_term() {
-    simulated(async {
-        let wal = log(Duration::from_millis(1));
-        let shard = shard(1, &wal, &Pacer::default()).await;
-        shard.inner.replica.capacity.set_policy(Policy::AllKeysLru);
+    run_simulated(async {
+        let wal = wal_with_sync_latency(Duration::from_millis(1));
+        let shard = single_replica_shard(1, &wal, &ProposalPacer::default()).await;
+        shard.inner.replica.capacity.set_policy(EvictionPolicy::AllKeysLru);
         shard.limit_growth(NodeId(2), 1_000);
-        let budget = |term| shard.inner.evicting.next(term, 0).map(|it| it.bytes_max);
+        let budget = |term| shard.inner.eviction.next_entry_eviction(term, 0).map(|it| it.bytes_max);
         let term = shard.leadership().term;
-        assert_eq!(
-            [budget(term), budget(Term { number: term.number + 2, ..term })],
-            [Some(1_000), None]
-        );
+        assert_eq!([budget(term), budget(LeaderTerm { number: term.number + 2, ..term })], [Some(1_000), None]);
     })
     .await;
 }

@@ -19,179 +19,171 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{NodeId, Term};
-use steadfast_state::entry::eviction::{Eviction, NAMESPACE_READ_BYTES, Policy};
-use steadfast_state::keyspace::uses;
+use steadfast_codec::types::{LeaderTerm, NodeId};
+use steadfast_state::entry::eviction::{EvictionDirective, EvictionPolicy, NAMESPACE_READ_BYTES};
+use steadfast_state::keyspace::access_stats;
 use tokio::time::Instant;
 
-use super::capacity::Holding;
+use super::capacity::ReplicaMemoryUsage;
 use crate::replica::Shard;
-use crate::replica::machine::Replica;
+use crate::replica::machine::ReplicaState;
 
 /// For how many reporting intervals a node's growth limit is valid.
-const ASKED_STANDS: u32 = 3;
+const BUDGET_VALID_INTERVALS: u32 = 3;
 /// A replica's idle time is that which 1/N of its keys exceed.
-const COLD_PART: usize = 8;
+const COLD_KEYS_DIVISOR: usize = 8;
 
 /// A leader's view of memory budgets and recent reads.
 #[derive(Debug)]
-pub struct Evicting {
-    replica: Arc<Replica>,
-    reports: Mutex<Reports>,
-    /// Whether a node recently limited growth: reads then matter even if this node has room.
-    is_asked: AtomicBool,
+pub(crate) struct EvictionTracker {
+    replica: Arc<ReplicaState>,
+    reports: Mutex<EvictionReports>,
+    /// Whether a node recently limited growth: reads then matter even if this node has free memory.
+    has_remote_budget: AtomicBool,
     /// Whether other replicas on this node have colder keys.
     is_warm: AtomicBool,
 }
 
 #[derive(Debug, Default)]
-struct Reports {
+struct EvictionReports {
     /// The shard's byte budget from each node, and when it was set.
-    asked: BTreeMap<NodeId, (u64, Instant)>,
+    budgets: BTreeMap<NodeId, (u64, Instant)>,
     /// The term in which they were set.
-    term: Term,
+    term: LeaderTerm,
     /// Hashes of the keys read.
     reads: Vec<u32>,
     /// The same for namespaces, each with its index.
     namespace_reads: Vec<(u8, u32)>,
     /// When an entry last recorded reads.
-    reads_told: Option<Instant>,
+    reads_logged_at: Option<Instant>,
 }
 
-impl Reports {
+impl EvictionReports {
     /// Forgets the budgets of earlier terms: the shard may have grown under another leader, and would lose all that.
-    fn enter(&mut self, term: Term) {
+    fn enter_term(&mut self, term: LeaderTerm) {
         if mem::replace(&mut self.term, term) != term {
-            self.asked.clear();
+            self.budgets.clear();
         }
     }
 }
 
-impl Evicting {
-    /// Creates a replica's state.
-    pub fn new(replica: Arc<Replica>) -> Self {
-        Self { replica, reports: Mutex::default(), is_asked: false.into(), is_warm: false.into() }
+impl EvictionTracker {
+    pub(crate) fn new(replica: Arc<ReplicaState>) -> Self {
+        Self { replica, reports: Mutex::default(), has_remote_budget: false.into(), is_warm: false.into() }
     }
 
-    /// Returns the replica.
-    pub(crate) fn replica(&self) -> &Arc<Replica> {
+    pub(crate) fn replica(&self) -> &Arc<ReplicaState> {
         &self.replica
     }
 
     /// Returns the next entry's eviction data, with as many reads as fit in `reads_bytes`.
-    pub(crate) fn next(&self, term: Term, reads_bytes: usize) -> Option<Eviction> {
-        let bytes = self.replica.bytes();
-        let in_force = self.replica.capacity.in_force();
-        let has_quotas = self.replica.read().state.namespaces().any_evicts();
-        let mut reports = self.reports();
-        reports.enter(term);
+    pub(crate) fn next_entry_eviction(&self, term: LeaderTerm, reads_bytes: usize) -> Option<EvictionDirective> {
+        let bytes = self.replica.state_bytes();
+        let in_force = self.replica.capacity.enforced_limit();
+        let has_quotas = self.replica.read_content().state.namespaces().any_evicts();
+        let mut reports = self.lock_reports();
+        reports.enter_term(term);
         let now = Instant::now();
-        reports.asked.retain(|_, (_, at)| now - *at < ASKED_STANDS * limits::SPACE_POLL_INTERVAL);
-        self.is_asked.store(!reports.asked.is_empty(), Ordering::Relaxed);
-        let asked = reports.asked.values().map(|(bytes_max, _)| *bytes_max).min();
+        reports.budgets.retain(|_, (_, at)| now - *at < BUDGET_VALID_INTERVALS * limits::MEMORY_POLL_INTERVAL);
+        self.has_remote_budget.store(!reports.budgets.is_empty(), Ordering::Relaxed);
+        let asked = reports.budgets.values().map(|(bytes_max, _)| *bytes_max).min();
         let is_warm = self.is_warm.load(Ordering::Relaxed);
-        let allowed = in_force.map(|(_, max)| self.replica.capacity.allowed(max, bytes, is_warm));
+        let allowed = in_force.map(|(_, max)| self.replica.capacity.allowed_replica_bytes(max, bytes, is_warm));
         let (policy, bytes_max) = match allowed.into_iter().chain(asked).min() {
             Some(bytes_max) => (self.replica.capacity.policy(), bytes_max),
-            None => (Policy::NoEviction, u64::MAX),
+            None => (EvictionPolicy::NoEviction, u64::MAX),
         };
-        if policy == Policy::NoEviction && !has_quotas {
+        if policy == EvictionPolicy::NoEviction && !has_quotas {
             reports.namespace_reads.clear();
             return None;
         }
         let (mut reads, mut namespace_reads) = (Vec::new(), Vec::new());
-        if reports.reads_told.is_none_or(|at| limits::READS_INTERVAL_MIN <= now - at) {
+        if reports.reads_logged_at.is_none_or(|at| limits::READS_INTERVAL_MIN <= now - at) {
             reads = mem::take(&mut reports.reads);
             reads.truncate(reads_bytes / size_of::<u32>());
             let left_bytes = reads_bytes.saturating_sub(size_of_val(&reads[..]) + size_of::<u16>());
             namespace_reads = mem::take(&mut reports.namespace_reads);
             namespace_reads.truncate(left_bytes / NAMESPACE_READ_BYTES);
-            reports.reads_told = Some(now);
+            reports.reads_logged_at = Some(now);
         }
         let keys_max = limits::EVICTED_PER_ENTRY_MAX;
-        Some(Eviction { policy, bytes_max, keys_max, reads, namespace_reads })
+        Some(EvictionDirective { policy, bytes_max, keys_max, reads, namespace_reads })
     }
 
-    /// Notes that a client has found a key of the namespace at `index`.
-    pub(crate) fn found_in_namespace(&self, index: usize, key: &[u8]) {
-        let reads = &mut self.reports().namespace_reads;
+    pub(crate) fn record_namespace_hit(&self, index: usize, key: &[u8]) {
+        let reads = &mut self.lock_reports().namespace_reads;
         if reads.len() < limits::READS_PER_ENTRY_MAX {
-            reads.push((u8::try_from(index).expect("namespaces are few"), uses::hash(key)));
+            reads.push((u8::try_from(index).expect("namespaces are few"), access_stats::key_hash(key)));
         }
     }
 
     /// Records read hits, while eviction needs them.
-    pub(crate) fn found<'a>(&self, keys: impl FnOnce() -> Vec<&'a [u8]>) {
-        if !self.counts_reads() {
+    pub(crate) fn record_hits<'a>(&self, keys: impl FnOnce() -> Vec<&'a [u8]>) {
+        if !self.is_tracking_reads() {
             return;
         }
-        let reads = &mut self.reports().reads;
+        let reads = &mut self.lock_reports().reads;
         let room = limits::READS_PER_ENTRY_MAX.saturating_sub(reads.len());
         if 0 < room {
-            reads.extend(keys().into_iter().take(room).map(uses::hash));
+            reads.extend(keys().into_iter().take(room).map(access_stats::key_hash));
         }
     }
 
-    fn counts_reads(&self) -> bool {
-        (self.replica.capacity.in_force().is_some() || self.is_asked.load(Ordering::Relaxed))
-            && self.replica.capacity.policy().counts_uses()
+    fn is_tracking_reads(&self) -> bool {
+        (self.replica.capacity.enforced_limit().is_some() || self.has_remote_budget.load(Ordering::Relaxed))
+            && self.replica.capacity.policy().tracks_usage()
     }
 
     /// Whether an entry is needed even without writes.
-    fn is_due(&self) -> bool {
-        let is_over_quota = self.replica.read().state.namespaces().over_quota().next().is_some();
-        let bytes = self.replica.bytes();
-        let reports = self.reports();
-        let has_reads =
-            self.counts_reads() && !reports.reads.is_empty() || !reports.namespace_reads.is_empty();
-        is_over_quota
-            || has_reads
-            || reports.asked.values().any(|(bytes_max, _)| *bytes_max < bytes)
+    fn needs_entry(&self) -> bool {
+        let is_over_quota = self.replica.read_content().state.namespaces().over_quota().next().is_some();
+        let bytes = self.replica.state_bytes();
+        let reports = self.lock_reports();
+        let has_reads = self.is_tracking_reads() && !reports.reads.is_empty() || !reports.namespace_reads.is_empty();
+        is_over_quota || has_reads || reports.budgets.values().any(|(bytes_max, _)| *bytes_max < bytes)
     }
 
-    fn reports(&self) -> MutexGuard<'_, Reports> {
+    fn lock_reports(&self) -> MutexGuard<'_, EvictionReports> {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Shard {
     /// Returns what the replica holds that `policy` may evict, and how cold that is.
-    pub fn holding(&self, policy: Policy) -> Holding {
-        let now = self.time().current();
+    pub(crate) fn memory_usage(&self, policy: EvictionPolicy) -> ReplicaMemoryUsage {
+        let now = self.time().time_to_report();
         let content = self.content();
-        let (state, recency) = (&content.state, self.inner.replica.recency());
+        let (state, recency) = (&content.state, self.inner.replica.lock_recency());
         let now = now.unwrap_or_default().max(state.now());
         let sample = state.sample_evictable(policy).into_iter();
-        let mut idle: Vec<_> =
-            sample.map(|it| recency.idle_ms(uses::hash(it.key()), now)).collect();
+        let mut idle: Vec<_> = sample.map(|it| recency.idle_ms(access_stats::key_hash(it.key()), now)).collect();
         idle.sort_unstable_by(|a, b| b.cmp(a));
-        Holding {
+        ReplicaMemoryUsage {
             bytes: state.bytes(),
             evictable_bytes: state.evictable_bytes(policy).min(state.bytes()),
-            idle_ms: idle.get(idle.len() / COLD_PART).copied(),
+            idle_ms: idle.get(idle.len() / COLD_KEYS_DIVISOR).copied(),
         }
     }
 
-    /// Notes whether other replicas on this node have colder keys.
-    pub fn set_warm(&self, is_warm: bool) {
-        self.inner.evicting.is_warm.store(is_warm, Ordering::Relaxed);
+    pub(crate) fn set_warm(&self, is_warm: bool) {
+        self.inner.eviction.is_warm.store(is_warm, Ordering::Relaxed);
     }
 
     /// Records a node's limit on how much the shard may grow from now, or how much it must shrink.
-    pub fn limit_growth(&self, node: NodeId, growth: i64) {
-        let evicting = &self.inner.evicting;
+    pub(crate) fn limit_growth(&self, node: NodeId, growth: i64) {
+        let evicting = &self.inner.eviction;
         let bytes_max = self.state_bytes().saturating_add_signed(growth);
         let term = self.leadership().term;
-        let mut reports = evicting.reports();
-        reports.enter(term);
-        reports.asked.insert(node, (bytes_max, Instant::now()));
-        evicting.is_asked.store(true, Ordering::Relaxed);
+        let mut reports = evicting.lock_reports();
+        reports.enter_term(term);
+        reports.budgets.insert(node, (bytes_max, Instant::now()));
+        evicting.has_remote_budget.store(true, Ordering::Relaxed);
     }
 
     /// Ensures that reads and the budget reach the log even without writes.
-    pub fn make_room(&self) {
-        if self.leads() && self.inner.evicting.is_due() {
-            self.inner.proposer.tick();
+    pub(crate) fn trigger_eviction_entry(&self) {
+        if self.is_leader() && self.inner.eviction.needs_entry() {
+            self.inner.proposer.request_tick();
         }
     }
 }

@@ -38,67 +38,65 @@ use tokio::time::{Instant, timeout_at};
 
 /// The pacer shared by a node's shards. Cheap to clone; clones share state.
 #[derive(Clone, Debug, Default)]
-pub struct Pacer {
-    round: Arc<Mutex<Round>>,
+pub(crate) struct ProposalPacer {
+    round: Arc<Mutex<PacerRound>>,
     /// Wakes waiters when the round is complete, is released, or gets a new deadline.
-    news: Arc<Notify>,
+    changed: Arc<Notify>,
 }
 
-/// The round being collected.
 #[derive(Debug, Default)]
-struct Round {
+struct PacerRound {
     number: u64,
     /// Commands queued at all shards.
     queued: usize,
-    /// The expected count once all clients answered since the last round have returned.
+    /// The expected count once all clients replied to since the last round have returned.
     expected: usize,
     /// The deadline for waiting for them.
     until: Option<Instant>,
 }
 
-impl Pacer {
-    /// Counts a command that a shard queues.
-    pub(crate) fn queued(&self) {
-        let mut round = self.round();
+impl ProposalPacer {
+    pub(crate) fn record_queued(&self) {
+        let mut round = self.lock_round();
         round.queued += 1;
         let complete = round.queued == round.expected;
         drop(round);
         if complete {
-            self.news.notify_waiters();
+            self.changed.notify_waiters();
         }
     }
 
     /// Counts commands that a shard took off its queue, to propose them or to drop them.
-    pub(crate) fn dequeued(&self, commands: usize) {
-        let mut round = self.round();
+    pub(crate) fn record_dequeued(&self, commands: usize) {
+        let mut round = self.lock_round();
         round.queued -= commands;
         // They may also be counted as expected, if a reply went out since the last round.
         round.expected = round.expected.saturating_sub(commands);
     }
 
     /// Records that an entry's clients are about to get their replies, `took` after it was proposed.
-    pub(crate) fn answered(&self, commands: usize, took: Duration) {
+    pub(crate) fn record_replies(&self, commands: usize, took: Duration) {
         // A tick has no clients.
         if commands == 0 {
             return;
         }
-        let wait = limits::ROUND_WAIT_MAX.min(took / limits::ROUND_WAIT_PART);
-        self.round().expect(commands, Instant::now() + wait);
+        let wait = limits::ROUND_WAIT_MAX.min(took / limits::ROUND_WAIT_DIVISOR);
+        self.lock_round().expect_commands(commands, Instant::now() + wait);
         // A fast entry shortens the wait of existing waiters.
-        self.news.notify_waiters();
+        self.changed.notify_waiters();
     }
 
     /// Waits until the round being collected is released. A shard calls it when it has a command and no entry
     /// outstanding.
-    pub(crate) async fn turn(&self) {
-        let number = self.round().number;
+    pub(crate) async fn wait_for_round(&self) {
+        let number = self.lock_round().number;
         let latest = Instant::now() + limits::ROUND_WAIT_MAX;
         loop {
-            let mut news = std::pin::pin!(self.news.notified());
+            let mut news = std::pin::pin!(self.changed.notified());
             news.as_mut().enable();
-            let Some(until) = self.round().gathers(number, latest) else {
+            let Some(until) = self.lock_round().deadline_or_release(number, latest) else {
                 // Release the other waiters too, even before their deadlines.
-                return self.news.notify_waiters();
+                return self.changed.notify_waiters();
             };
             // Either way, the next iteration checks for release.
             drop(timeout_at(until, news).await);
@@ -106,24 +104,24 @@ impl Pacer {
     }
 
     #[cfg(test)]
-    pub(crate) fn queued_now(&self) -> usize {
-        self.round().queued
+    pub(crate) fn queued_count(&self) -> usize {
+        self.lock_round().queued
     }
 
-    fn round(&self) -> MutexGuard<'_, Round> {
+    fn lock_round(&self) -> MutexGuard<'_, PacerRound> {
         self.round.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Round {
-    fn expect(&mut self, commands: usize, until: Instant) {
+impl PacerRound {
+    fn expect_commands(&mut self, commands: usize, until: Instant) {
         self.expected = self.expected.max(self.queued) + commands;
         self.until = Some(until);
     }
 
     /// Returns the deadline of round `number`, capped at `latest`, or `None` once it is released. Releases it
     /// if it is due.
-    fn gathers(&mut self, number: u64, latest: Instant) -> Option<Instant> {
+    fn deadline_or_release(&mut self, number: u64, latest: Instant) -> Option<Instant> {
         if number != self.number {
             return None;
         }
@@ -146,81 +144,81 @@ mod tests {
     /// Entry latency in these tests.
     const ENTRY: Duration = Duration::from_millis(8);
 
-    fn queue(pacer: &Pacer, commands: usize) {
-        (0..commands).for_each(|_| pacer.queued());
+    fn queue_commands(pacer: &ProposalPacer, commands: usize) {
+        (0..commands).for_each(|_| pacer.record_queued());
     }
 
     /// Runs a round of `commands` commands, and replies to them.
-    async fn round(pacer: &Pacer, commands: usize) {
-        queue(pacer, commands);
-        pacer.turn().await;
-        pacer.dequeued(commands);
-        pacer.answered(commands, ENTRY);
+    async fn run_round(pacer: &ProposalPacer, commands: usize) {
+        queue_commands(pacer, commands);
+        pacer.wait_for_round().await;
+        pacer.record_dequeued(commands);
+        pacer.record_replies(commands, ENTRY);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_lone_client_never_waits() {
-        let pacer = Pacer::default();
+        let pacer = ProposalPacer::default();
         for _ in 0..100 {
-            queue(&pacer, 1);
-            assert!(poll!(Box::pin(pacer.turn())).is_ready());
-            pacer.dequeued(1);
-            pacer.answered(1, ENTRY);
+            queue_commands(&pacer, 1);
+            assert!(poll!(Box::pin(pacer.wait_for_round())).is_ready());
+            pacer.record_dequeued(1);
+            pacer.record_replies(1, ENTRY);
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_round_waits_for_those_that_were_answered() {
-        let pacer = Pacer::default();
-        round(&pacer, 20).await;
-        queue(&pacer, 1);
-        let mut turn = Box::pin(pacer.turn());
+    async fn round_waits_for_clients_that_just_got_replies() {
+        let pacer = ProposalPacer::default();
+        run_round(&pacer, 20).await;
+        queue_commands(&pacer, 1);
+        let mut turn = Box::pin(pacer.wait_for_round());
         assert!(poll!(&mut turn).is_pending());
-        queue(&pacer, 18);
+        queue_commands(&pacer, 18);
         assert!(poll!(&mut turn).is_pending());
-        queue(&pacer, 1);
+        queue_commands(&pacer, 1);
         assert!(poll!(&mut turn).is_ready());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn those_that_take_turns_come_to_share_a_round() {
-        let pacer = Pacer::default();
+    async fn alternating_clients_converge_into_one_round() {
+        let pacer = ProposalPacer::default();
         // Ten have an entry, ten wait for the next.
-        queue(&pacer, 10);
-        pacer.turn().await;
-        pacer.dequeued(10);
-        queue(&pacer, 10);
-        pacer.answered(10, ENTRY);
-        let mut turn = Box::pin(pacer.turn());
+        queue_commands(&pacer, 10);
+        pacer.wait_for_round().await;
+        pacer.record_dequeued(10);
+        queue_commands(&pacer, 10);
+        pacer.record_replies(10, ENTRY);
+        let mut turn = Box::pin(pacer.wait_for_round());
         assert!(poll!(&mut turn).is_pending());
-        queue(&pacer, 9);
+        queue_commands(&pacer, 9);
         assert!(poll!(&mut turn).is_pending());
-        queue(&pacer, 1);
+        queue_commands(&pacer, 1);
         assert!(poll!(&mut turn).is_ready());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn those_who_did_not_come_are_not_expected_again() {
-        let pacer = Pacer::default();
-        round(&pacer, 20).await;
-        queue(&pacer, 1);
-        assert!(poll!(Box::pin(pacer.turn())).is_pending());
-        pacer.turn().await;
-        pacer.dequeued(1);
-        queue(&pacer, 1);
-        assert!(poll!(Box::pin(pacer.turn())).is_ready());
+    async fn clients_that_did_not_return_are_not_expected_again() {
+        let pacer = ProposalPacer::default();
+        run_round(&pacer, 20).await;
+        queue_commands(&pacer, 1);
+        assert!(poll!(Box::pin(pacer.wait_for_round())).is_pending());
+        pacer.wait_for_round().await;
+        pacer.record_dequeued(1);
+        queue_commands(&pacer, 1);
+        assert!(poll!(Box::pin(pacer.wait_for_round())).is_ready());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nobody_is_waited_for_longer_than_a_quarter_of_an_entry() {
+    async fn round_waits_at_most_a_quarter_of_the_entry_latency() {
         for (took_ms, wait_ms) in [(8, 2), (4, 1), (800, 2)] {
-            let pacer = Pacer::default();
-            queue(&pacer, 20);
-            pacer.turn().await;
-            pacer.dequeued(20);
-            pacer.answered(20, Duration::from_millis(took_ms));
-            queue(&pacer, 1);
-            let mut turn = Box::pin(pacer.turn());
+            let pacer = ProposalPacer::default();
+            queue_commands(&pacer, 20);
+            pacer.wait_for_round().await;
+            pacer.record_dequeued(20);
+            pacer.record_replies(20, Duration::from_millis(took_ms));
+            queue_commands(&pacer, 1);
+            let mut turn = Box::pin(pacer.wait_for_round());
             tokio::time::advance(Duration::from_millis(wait_ms) - Duration::from_nanos(1)).await;
             assert!(poll!(&mut turn).is_pending(), "after {took_ms} ms");
             tokio::time::advance(Duration::from_nanos(1)).await;
@@ -229,51 +227,51 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn others_that_go_on_to_answer_hold_nobody_longer() {
-        let pacer = Pacer::default();
-        queue(&pacer, 1);
-        pacer.answered(20, ENTRY);
-        let mut turn = Box::pin(pacer.turn());
+    async fn further_replies_do_not_extend_a_waiting_round() {
+        let pacer = ProposalPacer::default();
+        queue_commands(&pacer, 1);
+        pacer.record_replies(20, ENTRY);
+        let mut turn = Box::pin(pacer.wait_for_round());
         for _ in 0..4 {
             assert!(poll!(&mut turn).is_pending());
             tokio::time::advance(limits::ROUND_WAIT_MAX / 4).await;
-            pacer.answered(20, ENTRY);
+            pacer.record_replies(20, ENTRY);
         }
         assert!(poll!(&mut turn).is_ready());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_comes_later_than_those_that_come_back_leaves_at_once() {
-        let pacer = Pacer::default();
-        round(&pacer, 20).await;
+    async fn command_after_the_round_deadline_is_released_at_once() {
+        let pacer = ProposalPacer::default();
+        run_round(&pacer, 20).await;
         tokio::time::advance(limits::ROUND_WAIT_MAX).await;
-        queue(&pacer, 1);
-        assert!(pacer.turn().now_or_never().is_some());
+        queue_commands(&pacer, 1);
+        assert!(pacer.wait_for_round().now_or_never().is_some());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn shards_that_wait_leave_together() {
-        let pacer = Pacer::default();
-        round(&pacer, 20).await;
-        queue(&pacer, 2);
-        let (mut first, mut second) = (Box::pin(pacer.turn()), Box::pin(pacer.turn()));
+    async fn waiting_shards_are_released_together() {
+        let pacer = ProposalPacer::default();
+        run_round(&pacer, 20).await;
+        queue_commands(&pacer, 2);
+        let (mut first, mut second) = (Box::pin(pacer.wait_for_round()), Box::pin(pacer.wait_for_round()));
         assert!(poll!(&mut first).is_pending());
         assert!(poll!(&mut second).is_pending());
-        queue(&pacer, 18);
+        queue_commands(&pacer, 18);
         assert!(poll!(&mut second).is_ready());
-        pacer.dequeued(19);
+        pacer.record_dequeued(19);
         assert!(poll!(&mut first).is_ready());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_came_later_leaves_with_those_whose_time_is_over() {
-        let pacer = Pacer::default();
-        round(&pacer, 20).await;
-        queue(&pacer, 2);
-        let (mut first, mut second) = (Box::pin(pacer.turn()), Box::pin(pacer.turn()));
+    async fn later_shard_is_released_at_the_earlier_shards_deadline() {
+        let pacer = ProposalPacer::default();
+        run_round(&pacer, 20).await;
+        queue_commands(&pacer, 2);
+        let (mut first, mut second) = (Box::pin(pacer.wait_for_round()), Box::pin(pacer.wait_for_round()));
         assert!(poll!(&mut first).is_pending());
         tokio::time::advance(limits::ROUND_WAIT_MAX / 2).await;
-        pacer.answered(20, ENTRY);
+        pacer.record_replies(20, ENTRY);
         assert!(poll!(&mut second).is_pending());
         tokio::time::advance(limits::ROUND_WAIT_MAX / 2).await;
         assert!(poll!(&mut second).is_pending(), "nobody has left yet");
@@ -282,37 +280,37 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn commands_that_leave_after_an_answer_came_are_not_waited_for() {
-        let pacer = Pacer::default();
-        queue(&pacer, 5);
-        pacer.turn().await;
-        pacer.answered(1, ENTRY);
-        pacer.dequeued(5);
-        queue(&pacer, 1);
-        assert!(poll!(Box::pin(pacer.turn())).is_ready());
+    async fn commands_dequeued_after_a_reply_are_not_waited_for() {
+        let pacer = ProposalPacer::default();
+        queue_commands(&pacer, 5);
+        pacer.wait_for_round().await;
+        pacer.record_replies(1, ENTRY);
+        pacer.record_dequeued(5);
+        queue_commands(&pacer, 1);
+        assert!(poll!(Box::pin(pacer.wait_for_round())).is_ready());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_quick_entry_ends_the_wait_for_a_slow_one() {
-        let pacer = Pacer::default();
-        round(&pacer, 20).await;
-        queue(&pacer, 1);
+    async fn fast_entry_shortens_the_wait_set_by_a_slow_one() {
+        let pacer = ProposalPacer::default();
+        run_round(&pacer, 20).await;
+        queue_commands(&pacer, 1);
         let began = Instant::now();
-        let turn = pacer.turn();
-        let quick = async { pacer.answered(1, ENTRY / 8) };
+        let turn = pacer.wait_for_round();
+        let quick = async { pacer.record_replies(1, ENTRY / 8) };
         futures_util::join!(turn, quick);
         assert!(began.elapsed() < limits::ROUND_WAIT_MAX, "{:?}", began.elapsed());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_shard_that_goes_away_holds_nobody() {
-        let pacer = Pacer::default();
-        round(&pacer, 20).await;
-        queue(&pacer, 2);
-        let (mut gone, mut turn) = (Box::pin(pacer.turn()), Box::pin(pacer.turn()));
+    async fn cancelled_shard_does_not_block_the_round() {
+        let pacer = ProposalPacer::default();
+        run_round(&pacer, 20).await;
+        queue_commands(&pacer, 2);
+        let (mut gone, mut turn) = (Box::pin(pacer.wait_for_round()), Box::pin(pacer.wait_for_round()));
         assert!(poll!(&mut gone).is_pending());
         drop(gone);
-        pacer.dequeued(1);
+        pacer.record_dequeued(1);
         assert!(poll!(&mut turn).is_pending());
         turn.await;
     }

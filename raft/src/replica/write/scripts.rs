@@ -6,7 +6,7 @@
 //! changed by the time the entry is submitted, openraft rejects it.
 //!
 //! Writes to the shard wait meanwhile, so a script first gets only a brief run. One that needs more is tried on a copy
-//! of the state while writes go on ([`Shard::try_scripts`]), and is proposed again only if it ends there. So an endless
+//! of the state while writes go on ([`Shard::dry_run_scripts`]), and is proposed again only if it ends there. So an endless
 //! script delays others by the brief run alone.
 
 use std::io;
@@ -14,29 +14,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use steadfast_codec::limits;
-use steadfast_state::commands::script::{Script, Stage};
-use steadfast_state::entry::call::ScriptTime;
+use steadfast_state::commands::script::{ScriptInvocation, ScriptStage};
+use steadfast_state::entry::call::ScriptTimeLimit;
 use steadfast_state::entry::request::WriteRequest;
-use steadfast_state::entry::{Command, Entry};
+use steadfast_state::entry::{CommandEntry, LogCommand};
 use steadfast_state::failure::{Failure, FailureKind};
-use steadfast_state::machine::effects::{Effects, ScriptReply};
+use steadfast_state::machine::effects::{ScriptEffects, ScriptReply};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::propose::ProposeLoop;
 use crate::replica::Shard;
-use crate::replica::types::{self, LeaderId};
+use crate::replica::types::{self, OpenraftLeaderId};
 
-const BUSY: Failure = Failure::fixed(
+const BUSY: Failure = Failure::from_static(
     FailureKind::Busy,
     "scripts before this one took too long; it was not run, and can be sent again",
 );
 /// The error for scripts that would grow the data on a full node.
-const FULL: Failure = Failure::fixed(
-    FailureKind::OutOfMemory,
-    "the memory of the leader is full; the script has changed nothing",
-);
+const MEMORY_FULL_ERROR: Failure =
+    Failure::from_static(FailureKind::OutOfMemory, "the memory of the leader is full; the script has changed nothing");
 /// The error for scripts that would grow one key past its share of memory.
-const KEY_FULL: Failure = Failure::fixed(
+const KEY_FULL_ERROR: Failure = Failure::from_static(
     FailureKind::OutOfMemory,
     "a key may not grow past a quarter of memory_max where keys are evicted; the script has changed nothing",
 );
@@ -44,42 +42,40 @@ const KEY_FULL: Failure = Failure::fixed(
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ProposeLoop {
-    /// Runs the scripts of an entry. `None`: this replica does not lead, or not surely.
+    /// Runs the scripts of an entry. `None`: this replica is not the confirmed leader.
     pub(crate) async fn run_scripts(
         &self,
-        entry: Entry,
-        leader: Option<&LeaderId>,
-    ) -> Option<Effects> {
-        let term = types::term(leader?);
-        let mut progress = self.replica.progress();
+        entry: CommandEntry,
+        leader: Option<&OpenraftLeaderId>,
+    ) -> Option<ScriptEffects> {
+        let term = types::term_from_leader_id(leader?);
+        let mut progress = self.replica.watch_progress();
         let is_current = progress.wait_for(|it| it.position.is_some_and(|it| it.term == term));
         timeout(CATCH_UP_TIMEOUT, is_current).await.ok()?.ok()?;
-        let mut state = self.replica.read().state.clone();
+        let mut state = self.replica.read_content().state.clone();
         let (capacity, bytes) = (self.replica.capacity.clone(), state.bytes());
         let evictable_bytes = capacity.evictable_bytes(&state);
         let run = move || {
-            let mut budget = steadfast_lua::Budget::started(limits::SCRIPTS_TIME_MAX);
-            let mut run = |script: &Script<'_>, stage: Stage| {
-                if budget.is_spent() {
+            let mut budget = steadfast_lua::CpuTimeBudget::start_immediately(limits::SCRIPTS_TIME_MAX);
+            let mut run = |script: &ScriptInvocation<'_>, stage: ScriptStage| {
+                if budget.is_exhausted() {
                     return (Err(BUSY), stage);
                 }
-                let (result, stage) = steadfast_lua::run(script, stage);
-                let is_full = capacity.lacks(stage.bytes().saturating_sub(bytes), evictable_bytes);
+                let (result, stage) = steadfast_lua::run_script(script, stage);
+                let is_full = capacity.would_exceed_limit(stage.data_bytes().saturating_sub(bytes), evictable_bytes);
                 let key_bytes_max = capacity.key_bytes_max();
                 let result = match () {
                     // It may have been about to delete what it has written.
                     () if result.as_ref().is_err_and(|it| it.kind() == FailureKind::Slow) => result,
-                    () if is_full => Err(FULL),
-                    () if key_bytes_max.is_some_and(|max| max < stage.grown_key_bytes()) => {
-                        Err(KEY_FULL)
-                    }
+                    () if is_full => Err(MEMORY_FULL_ERROR),
+                    () if key_bytes_max.is_some_and(|max| max < stage.grown_key_bytes()) => Err(KEY_FULL_ERROR),
                     () => result,
                 };
                 (result, stage)
             };
             Ok::<_, io::Error>(state.run_scripts(entry, &mut run))
         };
-        let effects = self.replica.thread().run(run).await;
+        let effects = self.replica.blocking_thread().run(run).await;
         effects.inspect_err(|error| tracing::error!(%error, "a script could not be run")).ok()
     }
 }
@@ -87,35 +83,30 @@ impl ProposeLoop {
 impl Shard {
     /// Runs a batch on a copy of the state, to learn which of its scripts run out of time. Returns the time to
     /// propose it with. `None`: other trials took until the deadline.
-    pub async fn try_scripts(&self, batch: &WriteRequest, deadline: Instant) -> Option<ScriptTime> {
+    pub(crate) async fn dry_run_scripts(&self, batch: &WriteRequest, deadline: Instant) -> Option<ScriptTimeLimit> {
         let turn = timeout_at(deadline, Arc::clone(&self.inner.script_trial).lock_owned());
         let turn = turn.await.ok()?;
         let mut state = self.content().state.clone();
         // As a transaction it would have one reply, which does not say which script failed.
         let mut batch = batch.clone();
         batch.batch_options_mut()?.is_transaction = false;
-        let commands = vec![Command::Write(batch)];
-        let entry = Entry { stamp: state.now(), expired_max: 0, eviction: None, commands };
-        let trial = self.inner.replica.thread().run(move || {
+        let commands = vec![LogCommand::Write(batch)];
+        let entry = CommandEntry { stamp: state.now(), expired_max: 0, eviction: None, commands };
+        let trial = self.inner.replica.blocking_thread().run(move || {
             // Held here, because the work goes on if its client disconnects.
             let _turn = turn;
-            let mut budget = steadfast_lua::Budget::started(limits::SCRIPTS_TIME_MAX);
-            let mut run = |script: &Script<'_>, stage: Stage| {
-                if budget.is_spent() {
-                    (Err(BUSY), stage)
-                } else {
-                    steadfast_lua::run(script, stage)
-                }
+            let mut budget = steadfast_lua::CpuTimeBudget::start_immediately(limits::SCRIPTS_TIME_MAX);
+            let mut run = |script: &ScriptInvocation<'_>, stage: ScriptStage| {
+                if budget.is_exhausted() { (Err(BUSY), stage) } else { steadfast_lua::run_script(script, stage) }
             };
             Ok::<_, io::Error>(state.run_scripts(entry, &mut run).script_replies)
         });
         let replies = trial.await.expect("a panic in a trial is one of its request");
-        let outputs = replies.iter().flatten().flat_map(ScriptReply::outputs);
+        let outputs = replies.iter().flatten().flat_map(ScriptReply::call_replies);
         let failed = outputs.enumerate().filter_map(|(at, output)| {
             let why = output.failure()?;
-            matches!(why.kind(), FailureKind::ScriptTimeout | FailureKind::Busy)
-                .then(|| (at, why.clone()))
+            matches!(why.kind(), FailureKind::ScriptTimeout | FailureKind::Busy).then(|| (at, why.clone()))
         });
-        Some(ScriptTime::Tried(failed.collect()))
+        Some(ScriptTimeLimit::AfterTrial(failed.collect()))
     }
 }

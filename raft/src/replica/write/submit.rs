@@ -4,25 +4,25 @@ use std::io;
 use std::sync::Arc;
 
 use steadfast_codec::limits;
-use steadfast_state::entry::Command;
-use steadfast_state::machine::Growth;
+use steadfast_state::entry::LogCommand;
+use steadfast_state::machine::MemoryGrowth;
 use tokio::time::Instant;
 
-use super::propose::{Done, ProposalError};
+use super::propose::{AppliedProposal, ProposalError};
 use crate::mutant::Mutant;
 use crate::replica::Shard;
-use crate::wal::Room;
+use crate::wal::WalReservation;
 
 impl Shard {
-    /// Proposes a command that the log has room for, and waits for its reply.
-    pub async fn write(
+    /// Proposes a command that has a log reservation, and waits for its reply.
+    pub(crate) async fn write(
         &self,
-        mut command: Command,
-        room: Room,
+        mut command: LogCommand,
+        room: WalReservation,
         deadline: Instant,
-    ) -> Result<Done, ProposalError> {
-        if Mutant::CasBeforeReplication.is_on()
-            && let Command::Write(request) = &mut command
+    ) -> Result<AppliedProposal, ProposalError> {
+        if Mutant::CasBeforeReplication.is_enabled()
+            && let LogCommand::Write(request) = &mut command
             && request.batch_options().is_none()
             && self.content().state.conditions_hold(request)
         {
@@ -31,29 +31,28 @@ impl Shard {
         let submitted = self.inner.proposer.submit(command, room)?;
         match tokio::time::timeout_at(deadline, submitted.reply).await {
             Ok(reply) => reply.unwrap_or(Err(ProposalError::Halted)),
-            Err(_elapsed) if submitted.ticket.take() => Err(ProposalError::Withdrawn),
+            Err(_elapsed) if submitted.claim.try_claim() => Err(ProposalError::ExpiredInQueue),
             Err(_elapsed) => Err(ProposalError::Unconfirmed),
         }
     }
 
     /// Returns what a command would add if it were applied now. It is tried on a copy, off the runtime if it is slow.
-    pub async fn growth(&self, command: &Command) -> Growth {
+    pub(crate) async fn estimate_growth(&self, command: &LogCommand) -> MemoryGrowth {
         let state = self.content().state.clone();
-        if state.command_steps(command) <= limits::QUICK_STEPS_MAX {
-            return state.growth(command);
+        if state.estimate_command_steps(command) <= limits::QUICK_STEPS_MAX {
+            return state.estimate_growth(command);
         }
-        let (permit, command) =
-            (Arc::clone(&self.inner.long_reads).acquire_owned().await, command.clone());
-        let trial = self.inner.replica.thread().run(move || {
+        let (permit, command) = (Arc::clone(&self.inner.long_reads).acquire_owned().await, command.clone());
+        let trial = self.inner.replica.blocking_thread().run(move || {
             // Held here because the work continues if the client disconnects.
             let _permit = permit;
-            Ok::<_, io::Error>(state.growth(&command))
+            Ok::<_, io::Error>(state.estimate_growth(&command))
         });
         trial.await.expect("a panic in a trial is one of its request")
     }
 
     /// Waits until the outcome of every command proposed here is known.
-    pub async fn settled(&self) {
-        self.inner.proposer.settled().await;
+    pub(crate) async fn wait_for_proposals(&self) {
+        self.inner.proposer.wait_for_proposals().await;
     }
 }

@@ -29,16 +29,16 @@
 //! Commands and results are those of [`steadfast_state::entry::codec`]. A deadline travels as what is left of it,
 //! because clocks differ.
 
+pub(super) mod layouts;
+
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_codec::{DecodeError, Encode, Format, MILLIS32, Sink, Source};
+use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, FieldFormat, MILLIS32};
 
-use self::answers::LEADER;
-use super::request::{Attempt, AttemptError, ShardRequest};
+use self::layouts::LEADER;
+use super::request::{AttemptResult, ServeAttemptError, ShardRequest};
 use crate::node::api::RequestError;
-
-pub(super) mod answers;
 
 const VERSION: u8 = 1;
 /// The only hop there is: a request that came in a frame is never sent on.
@@ -46,92 +46,87 @@ const HOP: u8 = 1;
 
 pub(super) mod request_tag {
     pub(crate) const GET: u8 = 1;
-    pub(crate) const WRITE: u8 = 2;
-    pub(crate) const CHANGE: u8 = 3;
-    pub(crate) const MAP_VERSION: u8 = 4;
-    pub(crate) const SCAN: u8 = 5;
-    pub(crate) const STALE_SCAN: u8 = 6;
+    pub(crate) const REQUEST_WRITE: u8 = 2;
+    pub(crate) const REQUEST_CHANGE: u8 = 3;
+    pub(crate) const REQUEST_MAP_VERSION: u8 = 4;
+    pub(crate) const REQUEST_SCAN: u8 = 5;
+    pub(crate) const REQUEST_STALE_SCAN: u8 = 6;
     pub(crate) const CALLS: u8 = 7;
 }
 
 pub(super) mod response_tag {
-    pub(super) const NOT_HERE: u8 = 0;
+    pub(super) const RESPONSE_NOT_HERE: u8 = 0;
     pub(crate) const FOUND: u8 = 1;
     pub(crate) const WRITTEN: u8 = 2;
-    pub(super) const REFUSAL: u8 = 3;
+    pub(super) const RESPONSE_REFUSAL: u8 = 3;
     pub(super) const UNKNOWN: u8 = 4;
-    pub(crate) const OWNED: u8 = 5;
-    pub(crate) const MAP: u8 = 6;
+    pub(crate) const RESPONSE_OWNED: u8 = 5;
+    pub(crate) const RESPONSE_MAP: u8 = 6;
     pub(crate) const PAGE: u8 = 7;
     pub(crate) const STALE_PAGE: u8 = 8;
-    pub(crate) const OUTPUTS: u8 = 9;
+    pub(crate) const RESPONSE_OUTPUTS: u8 = 9;
 }
 
 pub(crate) fn encode_request(request: &impl ShardRequest, left: Duration) -> Bytes {
-    struct Forwarded<'a, R>(&'a R, Duration);
-    impl<R: ShardRequest> Encode for Forwarded<'_, R> {
-        fn put(&self, out: &mut impl Sink) {
+    struct RequestEnvelope<'a, R>(&'a R, Duration);
+    impl<R: ShardRequest> Encode for RequestEnvelope<'_, R> {
+        fn put(&self, out: &mut impl ByteSink) {
             (VERSION, HOP).put(out);
             MILLIS32.put(&self.1, out);
-            self.0.put_request(out);
+            self.0.encode_request(out);
         }
     }
-    Forwarded(request, left).to_bytes()
+    RequestEnvelope(request, left).to_bytes()
 }
 
 /// Reads what precedes a request, and returns the time that it has left.
-pub(super) fn get_request_head(input: &mut Bytes) -> Result<Duration, DecodeError> {
-    input.version(VERSION, "a forwarded request")?;
+pub(super) fn decode_request_header(input: &mut Bytes) -> Result<Duration, DecodeError> {
+    input.expect_version(VERSION, "a forwarded request")?;
     if input.read::<u8>()? != HOP {
         return Err(DecodeError::OutOfBounds { what: "hop count" });
     }
     MILLIS32.get(input)
 }
 
-pub(super) fn encode_verdict<R: ShardRequest>(
-    request: &R,
-    verdict: &Attempt<R::Response>,
-) -> Bytes {
-    struct Verdict<'a, R: ShardRequest>(&'a R, &'a Attempt<R::Response>);
-    impl<R: ShardRequest> Encode for Verdict<'_, R> {
-        fn put(&self, out: &mut impl Sink) {
+pub(super) fn encode_response<R: ShardRequest>(request: &R, verdict: &AttemptResult<R::Response>) -> Bytes {
+    struct ResponseEnvelope<'a, R: ShardRequest>(&'a R, &'a AttemptResult<R::Response>);
+    impl<R: ShardRequest> Encode for ResponseEnvelope<'_, R> {
+        fn put(&self, out: &mut impl ByteSink) {
             VERSION.put(out);
             match self.1 {
-                Ok(response) => self.0.put_response(response, out),
-                Err(error) => put_error(error, out),
+                Ok(response) => self.0.encode_response(response, out),
+                Err(error) => encode_error(error, out),
             }
         }
     }
-    Verdict(request, verdict).to_bytes()
+    ResponseEnvelope(request, verdict).to_bytes()
 }
 
-fn put_error(error: &AttemptError, out: &mut impl Sink) {
+fn encode_error(error: &ServeAttemptError, out: &mut impl ByteSink) {
     match error {
-        AttemptError::Retry(leader) => {
-            response_tag::NOT_HERE.put(out);
+        ServeAttemptError::Retry(leader) => {
+            response_tag::RESPONSE_NOT_HERE.put(out);
             LEADER.put(leader, out);
         }
         // Routes are of clients: what nodes ask one another is carried out or not.
-        AttemptError::Failed(RequestError::Redirect(_)) => {
-            put_error(&AttemptError::Retry(None), out)
-        }
-        AttemptError::Failed(RequestError::NotApplied(it)) => (response_tag::REFUSAL, it).put(out),
-        AttemptError::Failed(RequestError::Unknown(it)) => (response_tag::UNKNOWN, it).put(out),
+        ServeAttemptError::Failed(RequestError::Redirect(_)) => encode_error(&ServeAttemptError::Retry(None), out),
+        ServeAttemptError::Failed(RequestError::NotApplied(it)) => (response_tag::RESPONSE_REFUSAL, it).put(out),
+        ServeAttemptError::Failed(RequestError::Unknown(it)) => (response_tag::UNKNOWN, it).put(out),
     }
 }
 
-pub(super) fn decode_verdict<R: ShardRequest>(
+pub(super) fn decode_response<R: ShardRequest>(
     request: &R,
     mut input: Bytes,
-) -> Result<Attempt<R::Response>, DecodeError> {
-    input.version(VERSION, "a verdict")?;
+) -> Result<AttemptResult<R::Response>, DecodeError> {
+    input.expect_version(VERSION, "a verdict")?;
     let verdict = match input.read()? {
-        response_tag::NOT_HERE => Err(AttemptError::Retry(LEADER.get(&mut input)?)),
-        response_tag::REFUSAL => Err(AttemptError::Failed(RequestError::NotApplied(input.read()?))),
-        response_tag::UNKNOWN => Err(AttemptError::Failed(RequestError::Unknown(input.read()?))),
-        tag => Ok(request.get_response(tag, &mut input)?),
+        response_tag::RESPONSE_NOT_HERE => Err(ServeAttemptError::Retry(LEADER.get(&mut input)?)),
+        response_tag::RESPONSE_REFUSAL => Err(ServeAttemptError::Failed(RequestError::NotApplied(input.read()?))),
+        response_tag::UNKNOWN => Err(ServeAttemptError::Failed(RequestError::Unknown(input.read()?))),
+        tag => Ok(request.decode_response(tag, &mut input)?),
     };
-    input.end().map(|()| verdict)
+    input.expect_end().map(|()| verdict)
 }
 
 /// Refuses a response to another kind of request.

@@ -12,6 +12,6 @@ mod queues;
 mod read;
 pub(crate) mod waiter;
 
-pub use call::{BlockingCall, Turn};
-pub use queues::{QueuePlace, WaitQueues};
-pub use read::{BlockingRead, LeaseTimes, LeasedRead, WaitError};
+pub use call::{BlockingCall, WakeReason};
+pub use queues::{BlockedClientQueues, WaitQueueTicket};
+pub use read::{BlockingRead, GetOrLeaseResult, LeaseDurations, WaitError};

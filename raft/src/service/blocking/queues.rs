@@ -12,7 +12,7 @@
 //!
 //! # Invariants
 //!
-//! 1. A queue's watch registers for the key at the replica ([`Node::wait_for_many`]) before it checks the key, so no
+//! 1. A queue's watch registers for the key at the replica ([`Node::register_shared_key_wait`]) before it checks the key, so no
 //!    change is missed.
 //! 2. Each turn ends with another check, so no item is left while a client waits, even if a client disconnects or pops
 //!    from another key.
@@ -30,58 +30,58 @@ use bytes::Bytes;
 use futures_util::future::join;
 use steadfast_codec::limits;
 use steadfast_codec::types::Key;
-use steadfast_state::commands::wait::{Awaited, Wait};
-use steadfast_state::entry::call::Output;
+use steadfast_state::commands::wait::{BlockedKey, BlockingSpec};
+use steadfast_state::entry::call::CallReply;
 use steadfast_state::failure::{Failure, FailureKind};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
 use super::waiter::{KeyWaiter, Waiting, wait_for_key};
-use crate::node::api::{Consistency, RequestError};
-use crate::replica::waits::KeyWait;
+use crate::node::api::{ReadConsistency, RequestError};
+use crate::replica::waits::KeyWaitRegistration;
 use crate::service::Node;
 use crate::sys::runtime::{Task, spawn};
 
 /// Polling interval when no local replica sees changes, or a check fails.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time after which a watch checks anyway: its replica may have moved to another node.
-const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// Most concurrent checks by notified watches, and as many by the others.
-const VISITS_MAX: usize = 128;
+const CONCURRENT_CHECKS_MAX: usize = 128;
 /// Most keys that a client joins or leaves without yielding.
 const STEP_KEYS_MAX: usize = 64;
 
 /// The blocked clients of one port.
 #[derive(Debug)]
-pub struct WaitQueues {
+pub struct BlockedClientQueues {
     /// It has full rights: a check serves all clients.
     pub(super) node: Node,
-    places_max: usize,
-    all: Mutex<QueueState>,
-    urgent_looks: Semaphore,
-    routine_looks: Semaphore,
+    entries_max: usize,
+    state: Mutex<BlockedClientState>,
+    urgent_checks: Semaphore,
+    routine_checks: Semaphore,
     /// Taken for each step of a client with many keys.
     step: Semaphore,
 }
 
 #[derive(Debug, Default)]
-struct QueueState {
+struct BlockedClientState {
     /// The number of the latest waiter.
     last: u64,
     clients: usize,
-    places: usize,
+    entries: usize,
     /// How many turns there have been.
     turns_given: usize,
-    lines: BTreeMap<Awaited, KeyQueue>,
+    key_queues: BTreeMap<BlockedKey, KeyWaiterQueue>,
     /// The clients that have a turn, and on which key.
-    turns: BTreeMap<u64, Awaited>,
+    turns: BTreeMap<u64, BlockedKey>,
     /// Clients that are being sent output, or join or leave in steps: others do not wait for them.
     busy: BTreeSet<u64>,
 }
 
 #[derive(Debug)]
-struct KeyQueue {
+struct KeyWaiterQueue {
     /// By their numbers.
     waiting: BTreeMap<u64, Arc<Notify>>,
     /// How many of them have a turn here.
@@ -89,57 +89,48 @@ struct KeyQueue {
     /// Those whose pops are not yet submitted. They submit in order, whichever threads they are on.
     starting: BTreeSet<u64>,
     /// Makes the watch check again.
-    look: Arc<Notify>,
+    recheck: Arc<Notify>,
     watch: Task<()>,
 }
 
 /// A client's entry in the queues of all its keys, removed on drop.
 #[derive(Debug)]
-pub struct QueuePlace {
-    queues: Arc<WaitQueues>,
+pub struct WaitQueueTicket {
+    queues: Arc<BlockedClientQueues>,
     number: u64,
     /// How many keys it counts for.
     keys: usize,
     /// The queues that it is in.
-    awaited: Vec<Awaited>,
+    awaited: Vec<BlockedKey>,
     wakeup: Arc<Notify>,
 }
 
-impl WaitQueues {
+impl BlockedClientQueues {
     /// Makes queues with at most so many entries in all: a client has one for each key that it waits for.
-    pub fn new(node: Node, places_max: usize) -> Arc<Self> {
-        let [urgent_looks, routine_looks, step] = [VISITS_MAX, VISITS_MAX, 1].map(Semaphore::new);
-        Arc::new(Self {
-            node,
-            places_max,
-            all: Mutex::default(),
-            urgent_looks,
-            routine_looks,
-            step,
-        })
+    pub fn new(node: Node, entries_max: usize) -> Arc<Self> {
+        let [urgent_checks, routine_checks, step] =
+            [CONCURRENT_CHECKS_MAX, CONCURRENT_CHECKS_MAX, 1].map(Semaphore::new);
+        Arc::new(Self { node, entries_max, state: Mutex::default(), urgent_checks, routine_checks, step })
     }
 
-    /// Returns how many clients wait.
-    pub fn clients(&self) -> usize {
-        self.all().clients
+    pub fn blocked_count(&self) -> usize {
+        self.state().clients
     }
 
-    pub(super) fn is_awaited(&self, awaited: &Awaited) -> bool {
-        self.all().lines.contains_key(awaited)
+    pub(super) fn is_awaited(&self, awaited: &BlockedKey) -> bool {
+        self.state().key_queues.contains_key(awaited)
     }
 
-    /// Returns how many keys are awaited.
-    pub fn queues(&self) -> usize {
-        self.all().lines.len()
+    pub fn queue_count(&self) -> usize {
+        self.state().key_queues.len()
     }
 
-    /// Returns how many turns there have been.
     pub fn turns_given(&self) -> usize {
-        self.all().turns_given
+        self.state().turns_given
     }
 
     /// Lets other tasks run before a step of a client that waits for so many keys, if they are many.
-    pub async fn pace(&self, keys: usize) {
+    pub async fn yield_if_many_keys(&self, keys: usize) {
         if STEP_KEYS_MAX < keys {
             let _step = self.step.acquire().await;
             yield_now().await;
@@ -147,10 +138,10 @@ impl WaitQueues {
     }
 
     /// Gives turns to the earliest waiters, one per item.
-    fn give(&self, awaited: &Awaited, items: usize) {
-        let mut all = self.all();
-        let QueueState { lines, turns, turns_given, busy, .. } = &mut *all;
-        let Some(line) = lines.get_mut(awaited) else { return };
+    fn grant_turns(&self, awaited: &BlockedKey, items: usize) {
+        let mut all = self.state();
+        let BlockedClientState { key_queues, turns, turns_given, busy, .. } = &mut *all;
+        let Some(line) = key_queues.get_mut(awaited) else { return };
         for (number, wakeup) in &line.waiting {
             if items <= line.trying {
                 break;
@@ -167,22 +158,22 @@ impl WaitQueues {
         }
     }
 
-    fn all(&self) -> MutexGuard<'_, QueueState> {
-        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, BlockedClientState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl QueueState {
+impl BlockedClientState {
     /// Returns the key of a client's turn, once all earlier clients have submitted their pops.
     fn key_to_pop(&self, number: u64) -> Option<Bytes> {
         let awaited = self.turns.get(&number)?;
-        let starting = &self.lines.get(awaited)?.starting;
+        let starting = &self.key_queues.get(awaited)?.starting;
         let is_next = starting.first() == Some(&number) || !starting.contains(&number);
         is_next.then(|| awaited.key.clone())
     }
 
-    fn let_next_start(&mut self, number: u64) {
-        let line = self.turns.get(&number).and_then(|awaited| self.lines.get_mut(awaited));
+    fn wake_next_starting_client(&mut self, number: u64) {
+        let line = self.turns.get(&number).and_then(|awaited| self.key_queues.get_mut(awaited));
         if let Some(line) = line
             && line.starting.remove(&number)
             && let Some(next) = line.starting.first()
@@ -192,49 +183,49 @@ impl QueueState {
     }
 
     /// Removes a client from these queues, and ends its turn.
-    fn leave(&mut self, number: u64, queues: &[Awaited]) {
+    fn leave(&mut self, number: u64, queues: &[BlockedKey]) {
         self.end_turn(number);
         for awaited in queues {
-            let Some(line) = self.lines.get_mut(awaited) else { continue };
+            let Some(line) = self.key_queues.get_mut(awaited) else { continue };
             line.waiting.remove(&number);
             // It may have been passed over while it had a turn elsewhere.
-            line.look.notify_one();
+            line.recheck.notify_one();
             if line.waiting.is_empty() {
                 line.watch.abort();
-                self.lines.remove(awaited);
+                self.key_queues.remove(awaited);
             }
         }
     }
 
     fn end_turn(&mut self, number: u64) {
-        self.let_next_start(number);
+        self.wake_next_starting_client(number);
         let awaited = self.turns.remove(&number);
-        if let Some(line) = awaited.and_then(|awaited| self.lines.get_mut(&awaited)) {
+        if let Some(line) = awaited.and_then(|awaited| self.key_queues.get_mut(&awaited)) {
             line.trying -= 1;
-            line.look.notify_one();
+            line.recheck.notify_one();
         }
     }
 }
 
-impl QueuePlace {
-    pub(super) async fn join(queues: &Arc<WaitQueues>, wait: &Wait) -> Result<Self, Failure> {
-        let mut place = Self::reserve(queues, wait.awaited.len())?;
-        for step in wait.awaited.chunks(STEP_KEYS_MAX) {
-            queues.pace(wait.awaited.len()).await;
-            place.add(step);
+impl WaitQueueTicket {
+    pub(super) async fn join(queues: &Arc<BlockedClientQueues>, wait: &BlockingSpec) -> Result<Self, Failure> {
+        let mut place = Self::reserve(queues, wait.keys.len())?;
+        for step in wait.keys.chunks(STEP_KEYS_MAX) {
+            queues.yield_if_many_keys(wait.keys.len()).await;
+            place.join_key_queues(step);
         }
-        queues.all().busy.remove(&place.number);
+        queues.state().busy.remove(&place.number);
         Ok(place)
     }
 
-    fn reserve(queues: &Arc<WaitQueues>, keys: usize) -> Result<Self, Failure> {
-        let mut all = queues.all();
-        if queues.places_max < all.places + keys {
+    fn reserve(queues: &Arc<BlockedClientQueues>, keys: usize) -> Result<Self, Failure> {
+        let mut all = queues.state();
+        if queues.entries_max < all.entries + keys {
             return Err("clients of this node wait for too many keys already".into());
         }
         all.last += 1;
         all.clients += 1;
-        all.places += keys;
+        all.entries += keys;
         let (number, awaited) = (all.last, Vec::with_capacity(keys));
         if STEP_KEYS_MAX < keys {
             all.busy.insert(number);
@@ -242,25 +233,18 @@ impl QueuePlace {
         Ok(Self { queues: Arc::clone(queues), number, keys, awaited, wakeup: Arc::default() })
     }
 
-    fn add(&mut self, step: &[Awaited]) {
-        let mut all = self.queues.all();
+    fn join_key_queues(&mut self, step: &[BlockedKey]) {
+        let mut all = self.queues.state();
         self.awaited.extend_from_slice(step);
         for awaited in step {
-            let line = all.lines.entry(awaited.clone()).or_insert_with(|| {
-                let look = Arc::new(Notify::new());
-                let watch =
-                    spawn(watch(Arc::clone(&self.queues), awaited.clone(), Arc::clone(&look)));
-                KeyQueue {
-                    waiting: BTreeMap::new(),
-                    trying: 0,
-                    starting: BTreeSet::new(),
-                    look,
-                    watch,
-                }
+            let line = all.key_queues.entry(awaited.clone()).or_insert_with(|| {
+                let recheck = Arc::new(Notify::new());
+                let watch = spawn(watch_key(Arc::clone(&self.queues), awaited.clone(), Arc::clone(&recheck)));
+                KeyWaiterQueue { waiting: BTreeMap::new(), trying: 0, starting: BTreeSet::new(), recheck, watch }
             });
             // A new watch checks by itself.
             if !line.waiting.is_empty() {
-                line.look.notify_one();
+                line.recheck.notify_one();
             }
             line.waiting.insert(self.number, Arc::clone(&self.wakeup));
         }
@@ -269,21 +253,21 @@ impl QueuePlace {
     /// Leaves the queues in steps. Dropping it leaves them at once.
     pub async fn leave(mut self) {
         while STEP_KEYS_MAX < self.awaited.len() {
-            self.step_aside(self.queues.pace(self.keys)).await;
+            self.run_without_blocking_others(self.queues.yield_if_many_keys(self.keys)).await;
             let step = self.awaited.split_off(self.awaited.len() - STEP_KEYS_MAX);
-            self.queues.all().leave(self.number, &step);
+            self.queues.state().leave(self.number, &step);
         }
     }
 
     /// Waits for a turn, and returns the key that has something.
-    pub(super) async fn turn(&self) -> Bytes {
-        while !self.queues.all().turns.contains_key(&self.number) {
+    pub(super) async fn wait_for_turn(&self) -> Bytes {
+        while !self.queues.state().turns.contains_key(&self.number) {
             self.wakeup.notified().await;
         }
         // Let the runtime poll the socket first, so that a disconnected client pops nothing.
         yield_now().await;
         loop {
-            let key = self.queues.all().key_to_pop(self.number);
+            let key = self.queues.state().key_to_pop(self.number);
             if let Some(key) = key {
                 return key;
             }
@@ -292,112 +276,112 @@ impl QueuePlace {
     }
 
     /// Runs a turn's pop. Its first poll submits it to its shard, and then the next pop may follow.
-    pub(super) async fn pop<T>(&self, pop: impl Future<Output = T>) -> T {
-        let let_next_start = async { self.queues.all().let_next_start(self.number) };
+    pub(super) async fn run_pop_in_order<T>(&self, pop: impl Future<Output = T>) -> T {
+        let let_next_start = async { self.queues.state().wake_next_starting_client(self.number) };
         join(pop, let_next_start).await.0
     }
 
     /// Runs work that the client can delay. Later clients go ahead meanwhile.
-    pub async fn step_aside<T>(&self, work: impl Future<Output = T>) -> T {
+    pub async fn run_without_blocking_others<T>(&self, work: impl Future<Output = T>) -> T {
         {
-            let mut all = self.queues.all();
+            let mut all = self.queues.state();
             all.busy.insert(self.number);
-            all.let_next_start(self.number);
+            all.wake_next_starting_client(self.number);
         }
         let done = work.await;
-        self.queues.all().busy.remove(&self.number);
+        self.queues.state().busy.remove(&self.number);
         done
     }
 
     /// Ends a turn that found nothing.
     pub(super) fn end_turn(&self) {
-        self.queues.all().end_turn(self.number);
+        self.queues.state().end_turn(self.number);
     }
 }
 
-impl Drop for QueuePlace {
+impl Drop for WaitQueueTicket {
     fn drop(&mut self) {
-        let mut all = self.queues.all();
+        let mut all = self.queues.state();
         all.leave(self.number, &self.awaited);
         all.busy.remove(&self.number);
         all.clients -= 1;
-        all.places -= self.keys;
+        all.entries -= self.keys;
     }
 }
 
 /// Gives turns to a queue's clients for as long as the queue exists.
-async fn watch(queues: Arc<WaitQueues>, awaited: Awaited, look: Arc<Notify>) {
-    let watch = QueueWatch { queues: &queues, awaited, look, permit: None, has_counted: None };
+async fn watch_key(queues: Arc<BlockedClientQueues>, awaited: BlockedKey, check_requested: Arc<Notify>) {
+    let watch =
+        BlockedKeyWatcher { queues: &queues, awaited, check_requested, permit: None, last_check_succeeded: None };
     let mut registration = None;
-    watch.renew(&mut registration);
+    watch.renew_registration(&mut registration);
     let Err(error) = wait_for_key(watch, registration).await;
     unreachable!("a failed count is tried again: {error}");
 }
 
-struct QueueWatch<'a> {
-    queues: &'a WaitQueues,
-    awaited: Awaited,
-    look: Arc<Notify>,
+struct BlockedKeyWatcher<'a> {
+    queues: &'a BlockedClientQueues,
+    awaited: BlockedKey,
+    check_requested: Arc<Notify>,
     /// For a check that nothing has asked for.
     permit: Option<SemaphorePermit<'a>>,
     /// Whether the last check succeeded, once there has been one.
-    has_counted: Option<bool>,
+    last_check_succeeded: Option<bool>,
 }
 
-impl KeyWaiter for QueueWatch<'_> {
-    type Outcome = Infallible;
+impl KeyWaiter for BlockedKeyWatcher<'_> {
+    type WaitOutcome = Infallible;
 
     /// A queue may outlive the replica here, or be older.
-    fn renew(&self, registration: &mut Option<KeyWait>) {
+    fn renew_registration(&self, registration: &mut Option<KeyWaitRegistration>) {
         let key = Key::try_from(self.awaited.key.clone()).expect("it was checked to be a key");
-        *registration = match self.queues.node.wait_for_many(&key) {
-            Ok(Waiting::Here(registration)) => Some(registration),
-            Ok(Waiting::Elsewhere(_)) | Err(_) => None,
+        *registration = match self.queues.node.register_shared_key_wait(&key) {
+            Ok(Waiting::Local(registration)) => Some(registration),
+            Ok(Waiting::Redirect(_)) | Err(_) => None,
         };
     }
 
-    async fn pause(&mut self, is_registered: bool) {
-        let (queues, has_counted) = (self.queues, self.has_counted);
+    async fn wait_until_next_check(&mut self, is_registered: bool) {
+        let (queues, has_counted) = (self.queues, self.last_check_succeeded);
         let routine = async {
             if let Some(has_counted) = has_counted {
-                sleep(if has_counted && is_registered { LOOK_INTERVAL_MAX } else { LOOK_INTERVAL })
-                    .await;
+                sleep(if has_counted && is_registered { POLL_INTERVAL_MAX } else { POLL_INTERVAL }).await;
             }
-            queues.routine_looks.acquire().await.ok()
+            queues.routine_checks.acquire().await.ok()
         };
         self.permit = tokio::select! {
             biased;
-            () = self.look.notified() => None,
+            () = self.check_requested.notified() => None,
             permit = routine => permit,
         };
     }
 
     async fn check(&mut self, _is_woken: bool) -> Result<Option<Infallible>, RequestError> {
         let permit = match self.permit.take() {
-            None => self.queues.urgent_looks.acquire().await.ok(),
+            None => self.queues.urgent_checks.acquire().await.ok(),
             routine => routine,
         };
-        let items = items(&self.queues.node, &self.awaited).await;
+        let items = count_available(&self.queues.node, &self.awaited).await;
         // Yield to other tasks, even if the check did not wait.
         yield_now().await;
         drop(permit);
-        self.queues.give(&self.awaited, items.unwrap_or(0));
-        self.has_counted = Some(items.is_some());
+        self.queues.grant_turns(&self.awaited, items.unwrap_or(0));
+        self.last_check_succeeded = Some(items.is_some());
         Ok(None)
     }
 }
 
 /// Counts the available items. `None`: unknown.
-async fn items(node: &Node, awaited: &Awaited) -> Option<usize> {
-    let mut calls = vec![awaited.count.clone()];
+async fn count_available(node: &Node, awaited: &BlockedKey) -> Option<usize> {
+    let mut calls = vec![awaited.probe.clone()];
     let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
-    match node.run(&mut calls, Consistency::Linearizable, deadline).await {
-        Ok(answer) => match answer.body.first() {
-            Some(Output::Integer(count)) => usize::try_from(*count).ok(),
+    match node.run_calls(&mut calls, ReadConsistency::Linearizable, deadline).await {
+        Ok(response) => match response.body.first() {
+            Some(CallReply::Integer(count)) => usize::try_from(*count).ok(),
             // The stream or the group is gone: all its clients get the error.
-            Some(Output::Failed(why)) if why.kind() == FailureKind::NoGroup => Some(usize::MAX),
+            Some(CallReply::Failed(why)) if why.kind() == FailureKind::NoGroup => Some(usize::MAX),
             // The key holds another type: nothing to pop.
-            Some(Output::Failed(_) | Output::Nil) | None => Some(0),
+            Some(CallReply::Failed(_) | CallReply::Nil) | None => Some(0),
             // A read consumes nothing, so wake all.
             Some(_) => Some(usize::MAX),
         },

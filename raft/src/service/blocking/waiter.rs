@@ -8,52 +8,51 @@ use std::future::pending;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, ShardId, Slot};
 
-use crate::node::api::{Bound, Redirect, Refusal, RequestError};
+use crate::node::api::{InflightLimit, Redirect, RequestError, RequestRefusal};
 use crate::replica::Shard;
-use crate::replica::waits::KeyWait;
-use crate::routing::request::Destination;
+use crate::replica::waits::KeyWaitRegistration;
+use crate::routing::request::ShardDestination;
 use crate::service::Node;
 
 #[derive(Debug)]
 pub(crate) enum Waiting {
-    /// Here: a place in the key's line.
-    Here(KeyWait),
+    Local(KeyWaitRegistration),
     /// No replica is here. Waits are not forwarded: they would tie up the peer connection.
-    Elsewhere(Redirect),
+    Redirect(Redirect),
 }
 
 pub(super) trait KeyWaiter {
-    type Outcome;
+    type WaitOutcome;
 
     /// Renews its registration at the local replica, if it wants to. Most keep the first.
-    fn renew(&self, _registration: &mut Option<KeyWait>) {}
+    fn renew_registration(&self, _registration: &mut Option<KeyWaitRegistration>) {}
 
     /// Waits until it has a reason of its own to look at the key.
-    async fn pause(&mut self, is_registered: bool);
+    async fn wait_until_next_check(&mut self, is_registered: bool);
 
     /// Looks at the key. `None`: it goes on waiting.
-    async fn check(&mut self, is_woken: bool) -> Result<Option<Self::Outcome>, RequestError>;
+    async fn check(&mut self, is_woken: bool) -> Result<Option<Self::WaitOutcome>, RequestError>;
 }
 
 /// Checks whenever the key may have changed or the waiter's pause ends, until it has an outcome.
 pub(super) async fn wait_for_key<W: KeyWaiter>(
     mut waiter: W,
-    mut registration: Option<KeyWait>,
-) -> Result<W::Outcome, RequestError> {
+    mut registration: Option<KeyWaitRegistration>,
+) -> Result<W::WaitOutcome, RequestError> {
     loop {
         let woken = async {
             match &registration {
-                Some(registration) => registration.woken().await,
+                Some(registration) => registration.changed().await,
                 None => pending().await,
             }
         };
         let is_woken = tokio::select! {
             biased;
             // A key that changes all the time must not hide a deadline.
-            () = waiter.pause(registration.is_some()) => false,
+            () = waiter.wait_until_next_check(registration.is_some()) => false,
             () = woken => true,
         };
-        waiter.renew(&mut registration);
+        waiter.renew_registration(&mut registration);
         if let Some(outcome) = waiter.check(is_woken).await? {
             return Ok(outcome);
         }
@@ -63,33 +62,32 @@ pub(super) async fn wait_for_key<W: KeyWaiter>(
 impl Node {
     /// Queues one request for a change of `key`. Read the key linearizably afterwards: any later
     /// change but an expiry wakes the queue.
-    pub(crate) fn wait_for(&self, key: &Key) -> Result<Waiting, RequestError> {
-        self.place(key, true)
+    pub(crate) fn register_key_wait(&self, key: &Key) -> Result<Waiting, RequestError> {
+        self.enqueue_key_waiter(key, true)
     }
 
-    /// Like [`Node::wait_for`], for many clients at once. The caller bounds the number of keys.
-    pub(super) fn wait_for_many(&self, key: &Key) -> Result<Waiting, RequestError> {
-        self.place(key, false)
+    /// Like [`Node::register_key_wait`], for many clients at once. The caller limits the number of keys.
+    pub(super) fn register_shared_key_wait(&self, key: &Key) -> Result<Waiting, RequestError> {
+        self.enqueue_key_waiter(key, false)
     }
 
-    fn place(&self, key: &Key, is_requests: bool) -> Result<Waiting, RequestError> {
-        let target = self.inner.router.target(Destination::OwnerOf(Slot::of(key)));
-        let refuse = |refusal: Refusal| RequestError::NotApplied(refusal);
-        if let Some(here) = &target.here {
-            let waiting =
-                || self.inner.replicas.all().iter().map(Shard::waiting_requests).sum::<usize>();
+    fn enqueue_key_waiter(&self, key: &Key, is_requests: bool) -> Result<Waiting, RequestError> {
+        let target = self.inner.router.resolve_target(ShardDestination::OwnerOf(Slot::for_key(key)));
+        let refuse = |refusal: RequestRefusal| RequestError::NotApplied(refusal);
+        if let Some(here) = &target.local_replica {
+            let waiting = || self.inner.replicas.all().iter().map(Shard::waiting_request_count).sum::<usize>();
             if is_requests && limits::KEY_WAITS_MAX <= waiting() {
-                return Err(refuse(Refusal::Overloaded { bound: Bound::KeyWaits }));
+                return Err(refuse(RequestRefusal::Overloaded { bound: InflightLimit::KeyWaits }));
             }
             // In this order: a replica that halts wakes those in line once, and then nobody.
-            let place = here.wait_for(key.clone(), is_requests);
-            if here.halted().is_none() {
-                return Ok(Waiting::Here(place));
+            let place = here.register_key_waiter(key.clone(), is_requests);
+            if here.halt_reason().is_none() {
+                return Ok(Waiting::Local(place));
             }
         }
-        self.inner.router.refuse_at_once(&target).map_err(refuse)?;
+        self.inner.router.check_can_serve(&target).map_err(refuse)?;
         let shard = target.shard.unwrap_or(ShardId::META);
-        let elsewhere = self.inner.router.led_elsewhere(&target).map(Waiting::Elsewhere);
-        elsewhere.ok_or_else(|| refuse(Refusal::NoLeader { shard, waited_ms: 0 }))
+        let redirect = self.inner.router.redirect_target(&target).map(Waiting::Redirect);
+        redirect.ok_or_else(|| refuse(RequestRefusal::NoLeader { shard, waited_ms: 0 }))
     }
 }

@@ -1,5 +1,5 @@
-//! Publish and subscribe, outside the log. [`Channels`] owns the subscriptions and the queues;
-//! clients come in through [`Node::subscriber`] and [`Node::publish`].
+//! Publish and subscribe, outside the log. [`PubSubBroker`] owns the subscriptions and the queues;
+//! clients come in through [`Node::new_subscriber`] and [`Node::publish`].
 //!
 //! ```text
 //!   publish --> registry --> backlog of each subscriber --> its connection
@@ -20,45 +20,45 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::join;
 use steadfast_codec::limits;
-use steadfast_codec::types::Release;
+use steadfast_codec::types::ReleaseVersion;
 
-use self::notifications::Notifications;
-use self::registry::Registry;
-use self::relay::Relay;
+use self::notifications::KeyspaceNotifications;
+use self::registry::SubscriptionRegistry;
+use self::relay::PubSubRelay;
 use super::Node;
-use super::watch::Feed;
-use crate::node::context::Context;
-use crate::node::replicas::Replicas;
-use crate::transport::peer::Peer;
+use super::watch::ChangeFeed;
+use crate::node::context::NodeContext;
+use crate::node::replicas::LocalReplicas;
+use crate::transport::peer::PeerHandle;
 
 pub mod notifications;
 mod registry;
 mod relay;
 mod survey;
 
-pub use registry::{ChannelBudget, Delivery, Interest, Message, Subscriber, TooMany};
+pub use registry::{
+    MessageDelivery, PubSubMemoryBudget, PubSubMessage, Subscriber, SubscriptionKind, SubscriptionLimitError,
+};
 
 /// The subscribers of a node, and the messages queued for them and for other nodes.
-pub(crate) struct Channels {
-    ctx: Arc<Context>,
-    replicas: Arc<Replicas>,
-    feed: Arc<Feed>,
-    registry: Arc<Registry>,
-    relay: Relay,
-    notifications: Notifications,
+pub(crate) struct PubSubBroker {
+    ctx: Arc<NodeContext>,
+    replicas: Arc<LocalReplicas>,
+    feed: Arc<ChangeFeed>,
+    registry: Arc<SubscriptionRegistry>,
+    relay: PubSubRelay,
+    notifications: KeyspaceNotifications,
     /// Held during a delivery, so that all local subscribers see one order.
     order: Mutex<()>,
 }
 
-/// A name of a channel, or a pattern of names, is too long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the channel's name has {bytes} bytes; it may have {}", limits::CHANNEL_BYTES_MAX)]
-pub struct NameTooLong {
-    /// Its length.
+pub struct ChannelNameTooLong {
     pub bytes: usize,
 }
 
-impl NameTooLong {
+impl ChannelNameTooLong {
     fn check(name: &[u8]) -> Result<(), Self> {
         let bytes = name.len();
         if limits::CHANNEL_BYTES_MAX < bytes { Err(Self { bytes }) } else { Ok(()) }
@@ -71,81 +71,80 @@ impl Node {
     /// # Panics
     ///
     /// If it is called twice.
-    pub fn set_channel_budget(&self, budget: ChannelBudget) {
+    pub fn set_channel_budget(&self, budget: PubSubMemoryBudget) {
         self.inner.channels.registry.budget.set(budget).expect("it is set once");
     }
 
     /// Returns a subscriber without subscriptions. `give_up` is called if it falls too far behind.
-    pub fn subscriber(&self, give_up: impl Fn() + Send + Sync + 'static) -> Subscriber {
+    pub fn new_subscriber(&self, give_up: impl Fn() + Send + Sync + 'static) -> Subscriber {
         Subscriber::new(&self.inner.channels.registry, Box::new(give_up))
     }
 
-    /// Returns how many names of this kind local clients subscribe to.
-    pub fn listened_here(&self, interest: Interest) -> usize {
-        self.inner.channels.registry.len(interest)
+    pub fn local_subscription_count(&self, interest: SubscriptionKind) -> usize {
+        self.inner.channels.registry.name_count(interest)
     }
 
     /// Sends a message to all subscribers of a channel, and returns how many of them are at this node.
     pub async fn publish(
         &self,
-        to: Interest,
+        to: SubscriptionKind,
         channel: &[u8],
         payload: &[u8],
-    ) -> Result<usize, NameTooLong> {
-        assert!(to != Interest::Pattern, "a message has one channel");
-        NameTooLong::check(channel)?;
+    ) -> Result<usize, ChannelNameTooLong> {
+        assert!(to != SubscriptionKind::Pattern, "a message has one channel");
+        ChannelNameTooLong::check(channel)?;
         Ok(self.inner.channels.publish(to, channel, payload).await)
     }
 }
 
-impl Channels {
-    pub(crate) fn new(ctx: Arc<Context>, replicas: Arc<Replicas>, feed: Arc<Feed>) -> Self {
+impl PubSubBroker {
+    pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>, feed: Arc<ChangeFeed>) -> Self {
         let (registry, relay, notifications, order) = Default::default();
         Self { ctx, replicas, feed, registry, relay, notifications, order }
     }
 
     /// Relays messages and publishes keyspace notifications, until the node stops.
     pub(crate) async fn run(&self) {
-        join(relay::run(self), notifications::run(self)).await;
+        join(relay::run_relay(self), notifications::run_keyspace_notifier(self)).await;
     }
 
-    async fn publish(&self, to: Interest, channel: &[u8], payload: &[u8]) -> usize {
+    async fn publish(&self, to: SubscriptionKind, channel: &[u8], payload: &[u8]) -> usize {
         let Self { registry, relay, .. } = self;
         let mut peers = self.ctx.transport().peers();
         peers.retain(|peer| peer.is_connected());
         if !peers.is_empty() {
-            relay.make_room().await;
+            relay.wait_for_capacity().await;
         }
         let _order = self.order.lock().unwrap_or_else(PoisonError::into_inner);
         let recipients = registry.recipients(to, channel);
         if recipients.is_empty() && peers.is_empty() {
             return 0;
         }
-        let message = Message::new(to, channel, payload, registry.held());
-        relay.push(&message, peers.iter().map(|peer| peer.node()));
+        let message = PubSubMessage::new(to, channel, payload, registry.queued_bytes());
+        relay.push(&message, peers.iter().map(|peer| peer.node_id()));
         registry.deliver(&message, recipients)
     }
 
     /// Delivers a relayed message or a notification to local subscribers.
-    fn deliver(&self, to: Interest, channel: &[u8], payload: &[u8]) {
+    fn deliver_locally(&self, to: SubscriptionKind, channel: &[u8], payload: &[u8]) {
         let registry = &self.registry;
         let _order = self.order.lock().unwrap_or_else(PoisonError::into_inner);
         let recipients = registry.recipients(to, channel);
         if !recipients.is_empty() {
             // A copy: the frame that it came in has others, too.
-            let message = Message::new(to, channel, payload, registry.held());
+            let message = PubSubMessage::new(to, channel, payload, registry.queued_bytes());
             registry.deliver(&message, recipients);
         }
     }
 }
 
 /// The bytes queued for all subscribers.
-type Held = Arc<AtomicUsize>;
+type QueuedBytesCounter = Arc<AtomicUsize>;
 
 /// Whether a node understands frames about channels: an earlier release does not.
-fn knows_channels(peer: &Peer) -> bool {
-    let release = peer.announced().and_then(|announced| Release::of(&announced.build));
-    release.is_some_and(|release| Release::V0_2 <= release)
+fn supports_pubsub(peer: &PeerHandle) -> bool {
+    let release = peer.announcement().and_then(|announced| ReleaseVersion::parse(&announced.build));
+    release.is_some_and(|release| ReleaseVersion::V0_2 <= release)
 }
 
 #[cfg(test)]
@@ -158,17 +157,17 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    struct Hub {
-        registry: Arc<Registry>,
+    struct PubSubFixture {
+        registry: Arc<SubscriptionRegistry>,
         given_up: Arc<AtomicUsize>,
     }
 
-    impl Hub {
+    impl PubSubFixture {
         fn new() -> Self {
             Self { registry: Arc::default(), given_up: Arc::default() }
         }
 
-        fn subscriber(&self, interest: Interest, names: &[&str]) -> Subscriber {
+        fn subscribe(&self, interest: SubscriptionKind, names: &[&str]) -> Subscriber {
             let given_up = Arc::clone(&self.given_up);
             let give_up = Box::new(move || {
                 given_up.fetch_add(1, Relaxed);
@@ -178,31 +177,31 @@ mod tests {
             subscriber
         }
 
-        fn publish(&self, to: Interest, channel: &str, payload: &[u8]) -> usize {
+        fn publish(&self, to: SubscriptionKind, channel: &str, payload: &[u8]) -> usize {
             let recipients = self.registry.recipients(to, channel.as_bytes());
-            let message = Message::new(to, channel.as_bytes(), payload, self.registry.held());
+            let message = PubSubMessage::new(to, channel.as_bytes(), payload, self.registry.queued_bytes());
             self.registry.deliver(&message, recipients)
         }
 
-        fn held(&self) -> usize {
-            self.registry.held().load(Relaxed)
+        fn queued_bytes(&self) -> usize {
+            self.registry.queued_bytes().load(Relaxed)
         }
     }
 
     #[test]
-    fn nothing_is_told_of_a_channel_that_was_left() {
-        let hub = Hub::new();
-        let mut subscriber = hub.subscriber(Interest::Channel, &["a", "b"]);
-        hub.publish(Interest::Channel, "a", b"late");
-        hub.publish(Interest::Channel, "b", b"wanted");
-        subscriber.unsubscribe(Interest::Channel, b"a");
-        assert_eq!(heard(&mut subscriber), ["wanted"]);
+    fn no_message_is_delivered_after_unsubscribing() {
+        let hub = PubSubFixture::new();
+        let mut subscriber = hub.subscribe(SubscriptionKind::Channel, &["a", "b"]);
+        hub.publish(SubscriptionKind::Channel, "a", b"late");
+        hub.publish(SubscriptionKind::Channel, "b", b"wanted");
+        subscriber.unsubscribe(SubscriptionKind::Channel, b"a");
+        assert_eq!(drain_messages(&mut subscriber), ["wanted"]);
     }
 
-    /// Returns what a subscriber is told: the payload, behind the pattern if there is one.
-    fn heard(subscriber: &mut Subscriber) -> Vec<String> {
+    /// Returns each payload, behind its pattern if there is one.
+    fn drain_messages(subscriber: &mut Subscriber) -> Vec<String> {
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-        let heard = subscriber.take(usize::MAX).iter().map(|Delivery { message, pattern }| {
+        let heard = subscriber.take_messages(usize::MAX).iter().map(|MessageDelivery { message, pattern }| {
             let pattern = pattern.as_ref().map_or_else(String::new, |it| format!("{}: ", text(it)));
             pattern + &text(&message.payload)
         });
@@ -210,120 +209,124 @@ mod tests {
     }
 
     #[test]
-    fn who_listens_hears_it_once_for_each_name_that_he_listens_by() {
-        let hub = Hub::new();
-        let mut plain = hub.subscriber(Interest::Channel, &["news", "news", "other"]);
-        let mut pattern = hub.subscriber(Interest::Pattern, &["n*", "*s", "x*"]);
-        let mut shard = hub.subscriber(Interest::ShardChannel, &["news"]);
-        assert_eq!(hub.publish(Interest::Channel, "news", b"1"), 3);
-        assert_eq!(hub.publish(Interest::ShardChannel, "news", b"2"), 1);
-        assert_eq!(hub.publish(Interest::Channel, "nobody's", b"3"), 2);
-        assert_eq!(heard(&mut plain), ["1"]);
-        assert_eq!(heard(&mut pattern), ["*s: 1", "n*: 1", "*s: 3", "n*: 3"]);
-        assert_eq!(heard(&mut shard), ["2"]);
-        plain.unsubscribe(Interest::Channel, b"news");
-        plain.unsubscribe(Interest::Channel, b"never");
+    fn message_is_delivered_once_per_matching_subscription() {
+        let hub = PubSubFixture::new();
+        let mut plain = hub.subscribe(SubscriptionKind::Channel, &["news", "news", "other"]);
+        let mut pattern = hub.subscribe(SubscriptionKind::Pattern, &["n*", "*s", "x*"]);
+        let mut shard = hub.subscribe(SubscriptionKind::ShardChannel, &["news"]);
+        assert_eq!(hub.publish(SubscriptionKind::Channel, "news", b"1"), 3);
+        assert_eq!(hub.publish(SubscriptionKind::ShardChannel, "news", b"2"), 1);
+        assert_eq!(hub.publish(SubscriptionKind::Channel, "nobody's", b"3"), 2);
+        assert_eq!(drain_messages(&mut plain), ["1"]);
+        assert_eq!(drain_messages(&mut pattern), ["*s: 1", "n*: 1", "*s: 3", "n*: 3"]);
+        assert_eq!(drain_messages(&mut shard), ["2"]);
+        plain.unsubscribe(SubscriptionKind::Channel, b"news");
+        plain.unsubscribe(SubscriptionKind::Channel, b"never");
         drop(pattern);
-        assert_eq!(hub.publish(Interest::Channel, "news", b"4"), 0);
-        assert_eq!(plain.names(Interest::Channel), ["other"]);
-        assert_eq!(hub.registry.names(Interest::Channel, b"*", MIB), ["other"]);
-        assert_eq!(hub.registry.names(Interest::Pattern, b"*", MIB), [""; 0]);
-        assert_eq!(hub.registry.count(Interest::ShardChannel, b"news"), 1);
+        assert_eq!(hub.publish(SubscriptionKind::Channel, "news", b"4"), 0);
+        assert_eq!(plain.subscribed_names(SubscriptionKind::Channel), ["other"]);
+        assert_eq!(hub.registry.matching_names(SubscriptionKind::Channel, b"*", MIB), ["other"]);
+        assert_eq!(hub.registry.matching_names(SubscriptionKind::Pattern, b"*", MIB), [""; 0]);
+        assert_eq!(hub.registry.subscriber_count(SubscriptionKind::ShardChannel, b"news"), 1);
     }
 
     #[test]
-    fn a_thousand_share_a_message() {
-        let hub = Hub::new();
-        let mut all: Vec<_> =
-            (0..1_000).map(|_| hub.subscriber(Interest::Channel, &["news"])).collect();
-        assert_eq!(hub.publish(Interest::Channel, "news", &vec![7; MIB]), 1_000);
-        assert!((MIB..MIB + MIB / 8).contains(&hub.held()), "{}", hub.held());
+    fn many_subscribers_share_one_copy_of_a_message() {
+        let hub = PubSubFixture::new();
+        let mut all: Vec<_> = (0..1_000).map(|_| hub.subscribe(SubscriptionKind::Channel, &["news"])).collect();
+        assert_eq!(hub.publish(SubscriptionKind::Channel, "news", &vec![7; MIB]), 1_000);
+        assert!((MIB..MIB + MIB / 8).contains(&hub.queued_bytes()), "{}", hub.queued_bytes());
         for subscriber in &mut all {
-            assert_eq!(subscriber.take(1).len(), 1);
+            assert_eq!(subscriber.take_messages(1).len(), 1);
             // It counts until it is sent.
-            assert!(MIB < hub.held());
+            assert!(MIB < hub.queued_bytes());
         }
-        all.iter_mut().for_each(|subscriber| assert!(subscriber.take(1).is_empty()));
-        assert_eq!((hub.held(), hub.given_up.load(Relaxed)), (0, 0));
+        all.iter_mut().for_each(|subscriber| assert!(subscriber.take_messages(1).is_empty()));
+        assert_eq!((hub.queued_bytes(), hub.given_up.load(Relaxed)), (0, 0));
     }
 
     #[test]
-    fn who_never_takes_any_is_given_up_and_nobody_else() {
-        let hub = Hub::new();
-        let _silent = hub.subscriber(Interest::Channel, &["news"]);
-        let mut other = hub.subscriber(Interest::Channel, &["news"]);
+    fn only_the_subscriber_that_never_reads_is_dropped() {
+        let hub = PubSubFixture::new();
+        let _silent = hub.subscribe(SubscriptionKind::Channel, &["news"]);
+        let mut other = hub.subscribe(SubscriptionKind::Channel, &["news"]);
         for n in 1..=2 * limits::UNREAD_BYTES_MAX / MIB {
-            hub.publish(Interest::Channel, "news", &vec![7; MIB]);
-            assert_eq!(other.take(1).len(), 1);
+            hub.publish(SubscriptionKind::Channel, "news", &vec![7; MIB]);
+            assert_eq!(other.take_messages(1).len(), 1);
             let is_behind = limits::UNREAD_BYTES_MAX / MIB <= n;
             assert_eq!(hub.given_up.load(Relaxed), usize::from(is_behind), "{n}");
         }
-        assert!(other.take(1).is_empty());
-        assert_eq!(hub.held(), 0);
+        assert!(other.take_messages(1).is_empty());
+        assert_eq!(hub.queued_bytes(), 0);
     }
 
     #[test]
     fn backlog_is_bounded_and_drops_the_slowest_subscribers_first() {
-        let hub = Hub::new();
+        let hub = PubSubFixture::new();
         let names: Vec<_> = (0..20).map(|n| format!("c{n}")).collect();
-        let silent: Vec<_> =
-            names.iter().map(|it| hub.subscriber(Interest::Channel, &[it])).collect();
-        let mut other = hub.subscriber(Interest::Channel, &["other"]);
+        let silent: Vec<_> = names.iter().map(|it| hub.subscribe(SubscriptionKind::Channel, &[it])).collect();
+        let mut other = hub.subscribe(SubscriptionKind::Channel, &["other"]);
         for _ in 0..20 {
             for name in &names {
-                hub.publish(Interest::Channel, name, &vec![7; MIB]);
-                assert!(hub.held() <= limits::MESSAGES_BYTES_MAX);
+                hub.publish(SubscriptionKind::Channel, name, &vec![7; MIB]);
+                assert!(hub.queued_bytes() <= limits::MESSAGES_BYTES_MAX);
             }
-            assert_eq!(hub.publish(Interest::Channel, "other", b"1"), 1);
+            assert_eq!(hub.publish(SubscriptionKind::Channel, "other", b"1"), 1);
         }
         assert!(0 < hub.given_up.load(Relaxed));
-        assert_eq!(heard(&mut other).len(), 20);
+        assert_eq!(drain_messages(&mut other).len(), 20);
         drop((silent, other));
-        assert_eq!(hub.held(), 0);
+        assert_eq!(hub.queued_bytes(), 0);
     }
 
     #[test]
     fn a_smaller_budget_bounds_subscriptions_and_messages() {
-        let hub = Hub::new();
-        let budget = ChannelBudget { subscriptions_bytes: 400, messages_bytes: 4 * MIB };
+        let hub = PubSubFixture::new();
+        let budget = PubSubMemoryBudget { subscriptions_bytes: 400, messages_bytes: 4 * MIB };
         hub.registry.budget.set(budget).expect("it is new");
-        let silent = hub.subscriber(Interest::Channel, &["news"]);
-        assert_eq!(silent.check(Interest::Channel, [&b"more"[..]].into_iter()), Err(TooMany::All));
+        let silent = hub.subscribe(SubscriptionKind::Channel, &["news"]);
+        assert_eq!(
+            silent.check_limits(SubscriptionKind::Channel, [&b"more"[..]].into_iter()),
+            Err(SubscriptionLimitError::PerNode)
+        );
         for _ in 0..5 {
-            hub.publish(Interest::Channel, "news", &vec![7; MIB]);
+            hub.publish(SubscriptionKind::Channel, "news", &vec![7; MIB]);
         }
-        assert_eq!((hub.held(), hub.given_up.load(Relaxed)), (0, 1));
+        assert_eq!((hub.queued_bytes(), hub.given_up.load(Relaxed)), (0, 1));
     }
 
     #[test]
-    fn subscriptions_are_bounded() {
-        let hub = Hub::new();
-        let mut one = hub.subscriber(Interest::Channel, &[]);
+    fn subscription_count_and_size_are_limited() {
+        let hub = PubSubFixture::new();
+        let mut one = hub.subscribe(SubscriptionKind::Channel, &[]);
         let long = vec![b'a'; limits::CHANNEL_BYTES_MAX + 1];
         let check = |subscriber: &Subscriber, interest, names: &[Vec<u8>]| {
-            subscriber.check(interest, names.iter().map(|name| &name[..]))
+            subscriber.check_limits(interest, names.iter().map(|name| &name[..]))
         };
-        let too_long = NameTooLong { bytes: long.len() };
-        assert_eq!(check(&one, Interest::Channel, &[long]), Err(TooMany::Name(too_long)));
+        let too_long = ChannelNameTooLong { bytes: long.len() };
+        assert_eq!(check(&one, SubscriptionKind::Channel, &[long]), Err(SubscriptionLimitError::Name(too_long)));
         let names = |from: usize| -> Vec<Vec<u8>> {
-            (from..from + limits::PATTERNS_EACH).map(|n| format!("{n}*").into_bytes()).collect()
+            (from..from + limits::CLIENT_PATTERNS_MAX).map(|n| format!("{n}*").into_bytes()).collect()
         };
-        assert_eq!(check(&one, Interest::Pattern, &names(0)), Ok(()));
-        names(0).iter().for_each(|name| one.subscribe(Interest::Pattern, name));
-        assert_eq!(check(&one, Interest::Pattern, &names(0)), Ok(()), "they are there");
-        assert_eq!(check(&one, Interest::Pattern, &names(1)), Err(TooMany::PatternsEach));
+        assert_eq!(check(&one, SubscriptionKind::Pattern, &names(0)), Ok(()));
+        names(0).iter().for_each(|name| one.subscribe(SubscriptionKind::Pattern, name));
+        assert_eq!(check(&one, SubscriptionKind::Pattern, &names(0)), Ok(()), "they are there");
+        assert_eq!(
+            check(&one, SubscriptionKind::Pattern, &names(1)),
+            Err(SubscriptionLimitError::PatternsPerSubscriber)
+        );
         let mut others = Vec::new();
-        for n in 1..limits::PATTERNS_MAX / limits::PATTERNS_EACH {
-            let mut other = hub.subscriber(Interest::Channel, &[]);
-            let names = names(n * limits::PATTERNS_EACH);
-            assert_eq!(check(&other, Interest::Pattern, &names), Ok(()));
-            names.iter().for_each(|name| other.subscribe(Interest::Pattern, name));
+        for n in 1..limits::PATTERNS_MAX / limits::CLIENT_PATTERNS_MAX {
+            let mut other = hub.subscribe(SubscriptionKind::Channel, &[]);
+            let names = names(n * limits::CLIENT_PATTERNS_MAX);
+            assert_eq!(check(&other, SubscriptionKind::Pattern, &names), Ok(()));
+            names.iter().for_each(|name| other.subscribe(SubscriptionKind::Pattern, name));
             others.push(other);
         }
-        let last = hub.subscriber(Interest::Channel, &[]);
+        let last = hub.subscribe(SubscriptionKind::Channel, &[]);
         let more = names(limits::PATTERNS_MAX);
-        assert_eq!(check(&last, Interest::Pattern, &more), Err(TooMany::All));
+        assert_eq!(check(&last, SubscriptionKind::Pattern, &more), Err(SubscriptionLimitError::PerNode));
         drop(one);
-        assert_eq!(check(&last, Interest::Pattern, &more), Ok(()));
+        assert_eq!(check(&last, SubscriptionKind::Pattern, &more), Ok(()));
     }
 }

@@ -7,21 +7,19 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_state::commands::pattern::{literal_prefix, matches};
-use steadfast_state::entry::access::Rights;
-use steadfast_state::permissions::{Denied, Permission};
+use steadfast_state::commands::glob::{glob_matches, literal_prefix};
+use steadfast_state::entry::access::UserRights;
+use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use tokio::sync::Notify;
 
-use super::{Held, NameTooLong};
+use super::{ChannelNameTooLong, QueuedBytesCounter};
 
 /// Bytes that a subscription takes besides its name.
 const SUBSCRIPTION_BYTES: usize = 256;
 
-/// What a subscriber means by a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-pub enum Interest {
-    /// The channel of this name.
+pub enum SubscriptionKind {
     Channel = 0,
     /// All such channels whose names match this pattern.
     Pattern = 1,
@@ -29,73 +27,63 @@ pub enum Interest {
     ShardChannel = 2,
 }
 
-impl Interest {
+impl SubscriptionKind {
     /// Checks that `rights` allow subscribing to a name of this kind.
-    fn permit(self, rights: &Rights, name: &[u8]) -> Result<(), Denied> {
+    fn authorize(self, rights: &UserRights, name: &[u8]) -> Result<(), AccessDenied> {
         let (command, name) = match self {
             Self::Channel => ("SUBSCRIBE", name),
             Self::Pattern => ("PSUBSCRIBE", literal_prefix(name)),
             Self::ShardChannel => ("SSUBSCRIBE", name),
         };
-        rights.check(&Permission { name: command, ..Permission::SUBSCRIBE }, [name])
+        rights.check_access(&CommandPermission { name: command, ..CommandPermission::SUBSCRIBE }, [name])
     }
 
-    /// All there are.
     pub const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::ShardChannel];
 }
 
 /// Why a subscription was refused. Existing ones are unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TooMany {
-    /// A name is too long.
+pub enum SubscriptionLimitError {
     #[error(transparent)]
-    Name(#[from] NameTooLong),
-    /// The subscriber would have too many subscriptions.
-    #[error("a client's subscriptions take {} MiB at most", limits::SUBSCRIPTIONS_BYTES_EACH >> 20)]
-    Each,
-    /// The subscriber would have too many patterns.
-    #[error("a client has {} patterns at most", limits::PATTERNS_EACH)]
-    PatternsEach,
-    /// All subscribers at this node together have as much as they may.
+    Name(#[from] ChannelNameTooLong),
+    #[error("a client's subscriptions take {} MiB at most", limits::CLIENT_SUBSCRIPTIONS_BYTES_MAX >> 20)]
+    PerSubscriber,
+    #[error("a client has {} patterns at most", limits::CLIENT_PATTERNS_MAX)]
+    PatternsPerSubscriber,
+    /// The node's subscription limit is reached.
     #[error("this node has no room for more subscriptions; try another one")]
-    All,
+    PerNode,
 }
 
-/// How much memory the subscribers of a node may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ChannelBudget {
+pub struct PubSubMemoryBudget {
     /// For their subscriptions.
     pub subscriptions_bytes: usize,
     /// For messages that wait for them, or for other nodes.
     pub messages_bytes: usize,
 }
 
-impl Default for ChannelBudget {
+impl Default for PubSubMemoryBudget {
     fn default() -> Self {
-        Self {
-            subscriptions_bytes: limits::SUBSCRIPTIONS_BYTES_MAX,
-            messages_bytes: limits::MESSAGES_BYTES_MAX,
-        }
+        Self { subscriptions_bytes: limits::SUBSCRIPTIONS_BYTES_MAX, messages_bytes: limits::MESSAGES_BYTES_MAX }
     }
 }
 
-/// The subscriptions on this node.
 #[derive(Debug, Default)]
-pub(super) struct Registry {
-    listeners: Mutex<Listeners>,
-    held: Held,
-    pub(super) budget: OnceLock<ChannelBudget>,
+pub(super) struct SubscriptionRegistry {
+    subscriptions: Mutex<SubscriptionTable>,
+    queued_bytes: QueuedBytesCounter,
+    pub(super) budget: OnceLock<PubSubMemoryBudget>,
 }
 
-/// The subscribers of one name.
-type Listening = BTreeMap<u64, Arc<Backlog>>;
+type SubscribersById = BTreeMap<u64, Arc<SubscriberBacklog>>;
 
 #[derive(Debug, Default)]
-struct Listeners {
-    /// By [`Interest`] and name.
-    names: [BTreeMap<Bytes, Listening>; 3],
-    /// Everybody, by number.
-    all: Listening,
+struct SubscriptionTable {
+    /// By [`SubscriptionKind`] and name.
+    names: [BTreeMap<Bytes, SubscribersById>; 3],
+    /// All subscribers, by number.
+    all: SubscribersById,
     last: u64,
     /// What all subscriptions take.
     bytes: usize,
@@ -104,45 +92,43 @@ struct Listeners {
 /// A subscriber. Dropping it ends its subscriptions.
 #[derive(Debug)]
 pub struct Subscriber {
-    registry: Arc<Registry>,
-    backlog: Arc<Backlog>,
-    /// By [`Interest`].
+    registry: Arc<SubscriptionRegistry>,
+    backlog: Arc<SubscriberBacklog>,
+    /// By [`SubscriptionKind`].
     names: [BTreeSet<Bytes>; 3],
     /// What they take.
     bytes: usize,
-    taken: Vec<Delivery>,
+    taken: Vec<MessageDelivery>,
     /// Rights that are known to allow all its subscriptions.
-    permitted_by: Option<Rights>,
+    permitted_by: Option<UserRights>,
 }
 
-impl Registry {
-    fn listeners(&self) -> MutexGuard<'_, Listeners> {
-        self.listeners.lock().unwrap_or_else(PoisonError::into_inner)
+impl SubscriptionRegistry {
+    fn lock_table(&self) -> MutexGuard<'_, SubscriptionTable> {
+        self.subscriptions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn budget(&self) -> ChannelBudget {
+    fn budget(&self) -> PubSubMemoryBudget {
         self.budget.get().copied().unwrap_or_default()
     }
 
-    pub(super) fn held(&self) -> &Held {
-        &self.held
+    pub(super) fn queued_bytes(&self) -> &QueuedBytesCounter {
+        &self.queued_bytes
     }
 
     /// Returns the recipients of a message, each once per matching subscription, with the pattern.
     pub(super) fn recipients(
         &self,
-        to: Interest,
+        to: SubscriptionKind,
         channel: &[u8],
-    ) -> Vec<(Arc<Backlog>, Option<Bytes>)> {
-        let listeners = self.listeners();
-        let named =
-            listeners.names[to as usize].get(channel).into_iter().flat_map(Listening::values);
+    ) -> Vec<(Arc<SubscriberBacklog>, Option<Bytes>)> {
+        let listeners = self.lock_table();
+        let named = listeners.names[to as usize].get(channel).into_iter().flat_map(SubscribersById::values);
         let mut recipients: Vec<_> = named.map(|it| (Arc::clone(it), None)).collect();
-        if to == Interest::Channel {
-            let patterns = &listeners.names[Interest::Pattern as usize];
-            for (pattern, listening) in patterns.iter().filter(|(it, _)| matches(it, channel)) {
-                recipients
-                    .extend(listening.values().map(|it| (Arc::clone(it), Some(pattern.clone()))));
+        if to == SubscriptionKind::Channel {
+            let patterns = &listeners.names[SubscriptionKind::Pattern as usize];
+            for (pattern, listening) in patterns.iter().filter(|(it, _)| glob_matches(it, channel)) {
+                recipients.extend(listening.values().map(|it| (Arc::clone(it), Some(pattern.clone()))));
             }
         }
         recipients
@@ -151,35 +137,35 @@ impl Registry {
     /// Queues a message for its recipients, and returns their number.
     pub(super) fn deliver(
         &self,
-        message: &Arc<Message>,
-        to: Vec<(Arc<Backlog>, Option<Bytes>)>,
+        message: &Arc<PubSubMessage>,
+        to: Vec<(Arc<SubscriberBacklog>, Option<Bytes>)>,
     ) -> usize {
         let count = to.len();
         for (backlog, pattern) in to {
-            backlog.push(Delivery::new(message, pattern));
+            backlog.push(MessageDelivery::new(message, pattern));
         }
-        self.relieve();
+        self.drop_slowest_subscribers();
         count
     }
 
     /// Drops the slowest subscribers until the total backlog is within its limit.
-    fn relieve(&self) {
-        while self.budget().messages_bytes < self.held.load(Relaxed) {
-            let behind = |backlog: &Arc<Backlog>| (backlog.bytes(), Arc::clone(backlog));
-            let all: Vec<_> = self.listeners().all.values().map(behind).collect();
+    fn drop_slowest_subscribers(&self) {
+        while self.budget().messages_bytes < self.queued_bytes.load(Relaxed) {
+            let behind = |backlog: &Arc<SubscriberBacklog>| (backlog.queued_bytes(), Arc::clone(backlog));
+            let all: Vec<_> = self.lock_table().all.values().map(behind).collect();
             let furthest = all.iter().map(|(bytes, _)| *bytes).max().unwrap_or(0);
             if furthest == 0 {
                 return;
             }
-            all.iter().filter(|(bytes, _)| furthest / 2 < *bytes).for_each(|(_, it)| it.give_up());
+            all.iter().filter(|(bytes, _)| furthest / 2 < *bytes).for_each(|(_, it)| it.drop_subscriber());
         }
     }
 
     /// Returns the subscribed names that match a pattern, up to `bytes` of them.
-    pub(super) fn names(&self, interest: Interest, pattern: &[u8], bytes: usize) -> Vec<Bytes> {
-        let listeners = self.listeners();
+    pub(super) fn matching_names(&self, interest: SubscriptionKind, pattern: &[u8], bytes: usize) -> Vec<Bytes> {
+        let listeners = self.lock_table();
         let mut left = bytes;
-        let names = listeners.names[interest as usize].keys().filter(|it| matches(pattern, it));
+        let names = listeners.names[interest as usize].keys().filter(|it| glob_matches(pattern, it));
         let fitting = names.take_while(|name| {
             let fits = name.len() + 4 <= left;
             left = left.saturating_sub(name.len() + 4);
@@ -188,85 +174,76 @@ impl Registry {
         fitting.cloned().collect()
     }
 
-    /// Returns how many names of this kind have subscribers.
-    pub(super) fn len(&self, interest: Interest) -> usize {
-        self.listeners().names[interest as usize].len()
+    pub(super) fn name_count(&self, interest: SubscriptionKind) -> usize {
+        self.lock_table().names[interest as usize].len()
     }
 
-    /// Returns how many subscribers a name has.
-    pub(super) fn count(&self, interest: Interest, name: &[u8]) -> usize {
-        self.listeners().names[interest as usize].get(name).map_or(0, BTreeMap::len)
+    pub(super) fn subscriber_count(&self, interest: SubscriptionKind, name: &[u8]) -> usize {
+        self.lock_table().names[interest as usize].get(name).map_or(0, BTreeMap::len)
     }
 }
 
 impl Subscriber {
-    pub(super) fn new(registry: &Arc<Registry>, give_up: Box<dyn Fn() + Send + Sync>) -> Self {
-        let mut listeners = registry.listeners();
+    pub(super) fn new(registry: &Arc<SubscriptionRegistry>, give_up: Box<dyn Fn() + Send + Sync>) -> Self {
+        let mut listeners = registry.lock_table();
         listeners.last += 1;
-        let backlog = Arc::new(Backlog::new(listeners.last, give_up));
+        let backlog = Arc::new(SubscriberBacklog::new(listeners.last, give_up));
         listeners.all.insert(backlog.number, Arc::clone(&backlog));
         drop(listeners);
         let registry = Arc::clone(registry);
-        Self {
-            registry,
-            backlog,
-            names: Default::default(),
-            bytes: 0,
-            taken: Vec::new(),
-            permitted_by: None,
-        }
+        Self { registry, backlog, names: Default::default(), bytes: 0, taken: Vec::new(), permitted_by: None }
     }
 
     /// Checks that subscribing to all these names stays within the limits.
-    pub fn check<'a>(
+    pub fn check_limits<'a>(
         &self,
-        interest: Interest,
+        interest: SubscriptionKind,
         names: impl Iterator<Item = &'a [u8]>,
-    ) -> Result<(), TooMany> {
+    ) -> Result<(), SubscriptionLimitError> {
         let (mut bytes, mut count) = (0, 0);
         for name in names.filter(|name| !self.names[interest as usize].contains(*name)) {
-            NameTooLong::check(name)?;
+            ChannelNameTooLong::check(name)?;
             bytes += SUBSCRIPTION_BYTES + name.len();
             count += 1;
         }
-        if limits::SUBSCRIPTIONS_BYTES_EACH < self.bytes + bytes {
-            return Err(TooMany::Each);
+        if limits::CLIENT_SUBSCRIPTIONS_BYTES_MAX < self.bytes + bytes {
+            return Err(SubscriptionLimitError::PerSubscriber);
         }
-        let listeners = self.registry.listeners();
-        if interest == Interest::Pattern {
-            if limits::PATTERNS_EACH < self.count(interest) + count {
-                return Err(TooMany::PatternsEach);
+        let listeners = self.registry.lock_table();
+        if interest == SubscriptionKind::Pattern {
+            if limits::CLIENT_PATTERNS_MAX < self.subscription_count(interest) + count {
+                return Err(SubscriptionLimitError::PatternsPerSubscriber);
             }
             if limits::PATTERNS_MAX < listeners.names[interest as usize].len() + count {
-                return Err(TooMany::All);
+                return Err(SubscriptionLimitError::PerNode);
             }
         }
         if self.registry.budget().subscriptions_bytes < listeners.bytes + bytes {
-            return Err(TooMany::All);
+            return Err(SubscriptionLimitError::PerNode);
         }
         Ok(())
     }
 
     /// Checks that its user could still make each of its subscriptions. `None` allows everything. Cheap while the rights
     /// stay the same.
-    pub fn permit(&mut self, rights: Option<&Rights>) -> Result<(), Denied> {
+    pub fn reauthorize(&mut self, rights: Option<&UserRights>) -> Result<(), AccessDenied> {
         let Some(rights) = rights.filter(|it| self.permitted_by.as_ref() != Some(it)) else {
             return Ok(());
         };
-        for interest in Interest::ALL {
-            self.names[interest as usize].iter().try_for_each(|it| interest.permit(rights, it))?;
+        for interest in SubscriptionKind::ALL {
+            self.names[interest as usize].iter().try_for_each(|it| interest.authorize(rights, it))?;
         }
         self.permitted_by = Some(rights.clone());
         Ok(())
     }
 
-    /// Subscribes to a name that has passed [`Self::check`].
-    pub fn subscribe(&mut self, interest: Interest, name: &[u8]) {
+    /// Subscribes to a name that has passed [`Self::check_limits`].
+    pub fn subscribe(&mut self, interest: SubscriptionKind, name: &[u8]) {
         if self.names[interest as usize].contains(name) {
             return;
         }
-        self.permitted_by.take_if(|rights| interest.permit(rights, name).is_err());
-        let mut listeners = self.registry.listeners();
+        self.permitted_by.take_if(|rights| interest.authorize(rights, name).is_err());
+        let mut listeners = self.registry.lock_table();
         let named = &mut listeners.names[interest as usize];
         // All who listen by a name share it.
         let known = named.get_key_value(name).map(|(name, _)| name.clone());
@@ -280,49 +257,44 @@ impl Subscriber {
         self.names[interest as usize].insert(name);
     }
 
-    /// Unsubscribes from a name.
-    pub fn unsubscribe(&mut self, interest: Interest, name: &[u8]) {
+    pub fn unsubscribe(&mut self, interest: SubscriptionKind, name: &[u8]) {
         if self.names[interest as usize].remove(name) {
-            self.bytes -= self.registry.listeners().remove(interest, name, self.backlog.number);
+            self.bytes -= self.registry.lock_table().remove(interest, name, self.backlog.number);
         }
     }
 
-    /// Returns how many names of this kind it subscribes to.
-    pub fn count(&self, interest: Interest) -> usize {
+    pub fn subscription_count(&self, interest: SubscriptionKind) -> usize {
         self.names[interest as usize].len()
     }
 
-    /// Returns these names.
-    pub fn names(&self, interest: Interest) -> Vec<Bytes> {
+    pub fn subscribed_names(&self, interest: SubscriptionKind) -> Vec<Bytes> {
         self.names[interest as usize].iter().cloned().collect()
     }
 
-    /// Returns how many messages are queued.
-    pub fn waiting(&self) -> usize {
+    pub fn queued_count(&self) -> usize {
         self.backlog.len()
     }
 
     /// Takes about `bytes` of messages. Those taken before must have been sent.
-    pub fn take(&mut self, bytes: usize) -> &[Delivery] {
+    pub fn take_messages(&mut self, bytes: usize) -> &[MessageDelivery] {
         // A message may have arrived during an unsubscribe.
-        let is_wanted = |it: &Delivery| match &it.pattern {
-            Some(pattern) => self.names[Interest::Pattern as usize].contains(pattern),
+        let is_wanted = |it: &MessageDelivery| match &it.pattern {
+            Some(pattern) => self.names[SubscriptionKind::Pattern as usize].contains(pattern),
             None => self.names[it.message.to as usize].contains(&it.message.channel),
         };
-        self.backlog.take(&mut self.taken, bytes, is_wanted);
+        self.backlog.take_messages(&mut self.taken, bytes, is_wanted);
         &self.taken
     }
 
-    /// Waits until there is something to take.
     pub async fn messages_ready(&self) {
-        self.backlog.filled().await;
+        self.backlog.wait_for_messages().await;
     }
 }
 
 impl Drop for Subscriber {
     fn drop(&mut self) {
-        let mut listeners = self.registry.listeners();
-        for interest in Interest::ALL {
+        let mut listeners = self.registry.lock_table();
+        for interest in SubscriptionKind::ALL {
             for name in &self.names[interest as usize] {
                 listeners.remove(interest, name, self.backlog.number);
             }
@@ -331,9 +303,9 @@ impl Drop for Subscriber {
     }
 }
 
-impl Listeners {
+impl SubscriptionTable {
     /// Removes a subscription, and returns the bytes that it took.
-    fn remove(&mut self, interest: Interest, name: &[u8], number: u64) -> usize {
+    fn remove(&mut self, interest: SubscriptionKind, name: &[u8], number: u64) -> usize {
         let names = &mut self.names[interest as usize];
         if let Some(listening) = names.get_mut(name) {
             listening.remove(&number);
@@ -347,138 +319,134 @@ impl Listeners {
     }
 }
 
-/// Bytes that a message takes besides its own, and as many for each who waits for it.
-const EACH_BYTES: usize = 64;
+/// Overhead of a message, and of each queued delivery.
+const MESSAGE_OVERHEAD_BYTES: usize = 64;
 
-/// A published message.
 #[derive(Debug)]
-pub struct Message {
-    /// [`Interest::Channel`] or [`Interest::ShardChannel`].
-    pub to: Interest,
-    /// The channel's name.
+pub struct PubSubMessage {
+    /// [`SubscriptionKind::Channel`] or [`SubscriptionKind::ShardChannel`].
+    pub to: SubscriptionKind,
     pub channel: Bytes,
-    /// What it says.
     pub payload: Bytes,
-    held: Held,
+    queued_bytes: QueuedBytesCounter,
 }
 
-/// A message for a subscriber.
 #[derive(Debug)]
-pub struct Delivery {
-    /// The message.
-    pub message: Arc<Message>,
+pub struct MessageDelivery {
+    pub message: Arc<PubSubMessage>,
     /// The pattern that matched, or `None` for a subscription by name.
     pub pattern: Option<Bytes>,
 }
 
-/// What a subscriber has not taken yet.
-pub(super) struct Backlog {
+pub(super) struct SubscriberBacklog {
     number: u64,
-    waiting: Mutex<Waiting>,
-    told: Notify,
-    give_up: Box<dyn Fn() + Send + Sync>,
+    queue: Mutex<BacklogQueue>,
+    ready: Notify,
+    on_overflow: Box<dyn Fn() + Send + Sync>,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
-    deliveries: VecDeque<Delivery>,
+struct BacklogQueue {
+    deliveries: VecDeque<MessageDelivery>,
     /// Bytes of these, and of those that are being sent.
     bytes: usize,
-    given_up: bool,
+    is_dropped: bool,
 }
 
-impl Message {
-    pub(super) fn new(to: Interest, channel: &[u8], payload: &[u8], held: &Held) -> Arc<Self> {
+impl PubSubMessage {
+    pub(super) fn new(to: SubscriptionKind, channel: &[u8], payload: &[u8], held: &QueuedBytesCounter) -> Arc<Self> {
         let [channel, payload] = [channel, payload].map(Bytes::copy_from_slice);
-        let message = Self { to, channel, payload, held: Arc::clone(held) };
-        held.fetch_add(message.bytes(), Relaxed);
+        let message = Self { to, channel, payload, queued_bytes: Arc::clone(held) };
+        held.fetch_add(message.accounted_bytes(), Relaxed);
         Arc::new(message)
     }
 
-    /// Returns how many bytes it takes.
-    pub(super) fn bytes(&self) -> usize {
-        EACH_BYTES + self.channel.len() + self.payload.len()
+    pub(super) fn accounted_bytes(&self) -> usize {
+        MESSAGE_OVERHEAD_BYTES + self.channel.len() + self.payload.len()
     }
 }
 
-impl Drop for Message {
+impl Drop for PubSubMessage {
     fn drop(&mut self) {
-        self.held.fetch_sub(self.bytes(), Relaxed);
+        self.queued_bytes.fetch_sub(self.accounted_bytes(), Relaxed);
     }
 }
 
-impl Delivery {
-    fn new(message: &Arc<Message>, pattern: Option<Bytes>) -> Self {
-        message.held.fetch_add(EACH_BYTES, Relaxed);
+impl MessageDelivery {
+    fn new(message: &Arc<PubSubMessage>, pattern: Option<Bytes>) -> Self {
+        message.queued_bytes.fetch_add(MESSAGE_OVERHEAD_BYTES, Relaxed);
         Self { message: Arc::clone(message), pattern }
     }
 }
 
-impl Drop for Delivery {
+impl Drop for MessageDelivery {
     fn drop(&mut self) {
-        self.message.held.fetch_sub(EACH_BYTES, Relaxed);
+        self.message.queued_bytes.fetch_sub(MESSAGE_OVERHEAD_BYTES, Relaxed);
     }
 }
 
-impl fmt::Debug for Backlog {
+impl fmt::Debug for SubscriberBacklog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Backlog({}, {} bytes)", self.number, self.bytes())
+        write!(f, "Backlog({}, {} bytes)", self.number, self.queued_bytes())
     }
 }
 
-impl Backlog {
-    fn new(number: u64, give_up: Box<dyn Fn() + Send + Sync>) -> Self {
-        Self { number, waiting: Mutex::default(), told: Notify::new(), give_up }
+impl SubscriberBacklog {
+    fn new(number: u64, on_overflow: Box<dyn Fn() + Send + Sync>) -> Self {
+        Self { number, queue: Mutex::default(), ready: Notify::new(), on_overflow }
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_queue(&self) -> MutexGuard<'_, BacklogQueue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns how far the subscriber is behind.
-    pub(super) fn bytes(&self) -> usize {
-        self.waiting().bytes
+    pub(super) fn queued_bytes(&self) -> usize {
+        self.lock_queue().bytes
     }
 
-    /// Returns how many messages wait.
     fn len(&self) -> usize {
-        self.waiting().deliveries.len()
+        self.lock_queue().deliveries.len()
     }
 
-    fn push(&self, delivery: Delivery) {
-        let mut waiting = self.waiting();
-        if waiting.given_up {
+    fn push(&self, delivery: MessageDelivery) {
+        let mut waiting = self.lock_queue();
+        if waiting.is_dropped {
             return;
         }
-        waiting.bytes += delivery.message.bytes();
+        waiting.bytes += delivery.message.accounted_bytes();
         waiting.deliveries.push_back(delivery);
         let is_behind = limits::UNREAD_BYTES_MAX < waiting.bytes;
         drop(waiting);
         if is_behind {
-            self.give_up();
+            self.drop_subscriber();
         } else {
-            self.told.notify_one();
+            self.ready.notify_one();
         }
     }
 
-    /// Forgets what waits, and has nothing wait any more.
-    fn give_up(&self) {
-        let mut waiting = self.waiting();
-        let was_given_up = std::mem::replace(&mut waiting.given_up, true);
+    /// Discards the queued messages, and queues no more.
+    fn drop_subscriber(&self) {
+        let mut waiting = self.lock_queue();
+        let was_given_up = std::mem::replace(&mut waiting.is_dropped, true);
         let deliveries = std::mem::take(&mut waiting.deliveries);
         waiting.bytes = 0;
         drop(waiting);
         drop(deliveries);
         if !was_given_up {
-            (self.give_up)();
+            (self.on_overflow)();
         }
     }
 
     /// Replaces `taken`, which has been sent, by about `bytes` of wanted messages.
-    fn take(&self, taken: &mut Vec<Delivery>, bytes: usize, is_wanted: impl Fn(&Delivery) -> bool) {
-        let sent: usize = taken.iter().map(|it| it.message.bytes()).sum();
+    fn take_messages(
+        &self,
+        taken: &mut Vec<MessageDelivery>,
+        bytes: usize,
+        is_wanted: impl Fn(&MessageDelivery) -> bool,
+    ) {
+        let sent: usize = taken.iter().map(|it| it.message.accounted_bytes()).sum();
         taken.clear();
-        let mut waiting = self.waiting();
+        let mut waiting = self.lock_queue();
         // A dropped subscriber counts for nothing.
         waiting.bytes = waiting.bytes.saturating_sub(sent);
         let mut moved = 0;
@@ -486,10 +454,10 @@ impl Backlog {
             && let Some(next) = waiting.deliveries.pop_front()
         {
             if is_wanted(&next) {
-                moved += next.message.bytes();
+                moved += next.message.accounted_bytes();
                 taken.push(next);
             } else {
-                waiting.bytes = waiting.bytes.saturating_sub(next.message.bytes());
+                waiting.bytes = waiting.bytes.saturating_sub(next.message.accounted_bytes());
             }
         }
         // An empty backlog needs no memory.
@@ -501,10 +469,9 @@ impl Backlog {
         }
     }
 
-    /// Waits until something waits.
-    async fn filled(&self) {
+    async fn wait_for_messages(&self) {
         while self.len() == 0 {
-            self.told.notified().await;
+            self.ready.notified().await;
         }
     }
 }

@@ -17,68 +17,66 @@ use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use steadfast_codec::types::{GroupId, NodeId};
-use steadfast_codec::{Bytes16, DecodeError, Encode, Format, Sink, Source, limits};
+use steadfast_codec::{ByteSink, ByteSource, Bytes16Format, DecodeError, Encode, FieldFormat, limits};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Channels, Interest, Message, knows_channels};
-use crate::transport::frame::{Kind, Refused};
-use crate::transport::link::Waiting;
+use super::{PubSubBroker, PubSubMessage, SubscriptionKind, supports_pubsub};
+use crate::transport::frame::{PeerRequestKind, PeerRequestRefusal};
+use crate::transport::link::PendingPeerResponse;
 
 const VERSION: u8 = 1;
 /// Bytes past which a frame takes no further message.
 const FRAME_BYTES: usize = 256 << 10;
 /// How long publishers wait for a node that takes nothing, before it loses messages.
-const PATIENCE: Duration = Duration::from_secs(1);
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What waits for other nodes.
 #[derive(Debug, Default)]
-pub(super) struct Relay {
-    queues: Mutex<BTreeMap<NodeId, Queue>>,
+pub(super) struct PubSubRelay {
+    queues: Mutex<BTreeMap<NodeId, RelayQueue>>,
     /// Notified when there is something to send.
     filled: Notify,
-    /// Notified when there is room again.
+    /// Notified when a queue has space again.
     sent: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Queue {
-    waiting: VecDeque<Arc<Message>>,
+struct RelayQueue {
+    messages: VecDeque<Arc<PubSubMessage>>,
     bytes: usize,
-    /// Whether a frame is on its way.
-    is_busy: bool,
+    is_sending: bool,
     /// Whether publishers have stopped waiting for it, so that it loses messages.
     is_stuck: bool,
 }
 
-impl Queue {
+impl RelayQueue {
     fn is_full(&self) -> bool {
         !self.is_stuck && limits::RELAYED_BYTES_MAX <= self.bytes
     }
 }
 
-impl Relay {
-    fn queues(&self) -> MutexGuard<'_, BTreeMap<NodeId, Queue>> {
+impl PubSubRelay {
+    fn lock_queues(&self) -> MutexGuard<'_, BTreeMap<NodeId, RelayQueue>> {
         self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn is_full(&self) -> bool {
-        self.queues().values().any(Queue::is_full)
+        self.lock_queues().values().any(RelayQueue::is_full)
     }
 
-    /// Waits until there is room for a message to each node, or one has taken nothing for too long.
-    pub(super) async fn make_room(&self) {
+    /// Waits until each node's queue has space for a message, or one has taken nothing for too long.
+    pub(super) async fn wait_for_capacity(&self) {
         if !self.is_full() {
             return;
         }
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + STALL_TIMEOUT;
         loop {
             let sent = self.sent.notified();
             if !self.is_full() {
                 return;
             }
             if timeout_at(deadline, sent).await.is_err() {
-                for (node, queue) in self.queues().iter_mut().filter(|(_, queue)| queue.is_full()) {
+                for (node, queue) in self.lock_queues().iter_mut().filter(|(_, queue)| queue.is_full()) {
                     queue.is_stuck = true;
                     tracing::warn!(
                         %node,
@@ -90,14 +88,13 @@ impl Relay {
         }
     }
 
-    /// Queues a message for these nodes.
-    pub(super) fn push(&self, message: &Arc<Message>, nodes: impl Iterator<Item = NodeId>) {
-        let mut queues = self.queues();
+    pub(super) fn push(&self, message: &Arc<PubSubMessage>, nodes: impl Iterator<Item = NodeId>) {
+        let mut queues = self.lock_queues();
         for node in nodes {
             let queue = queues.entry(node).or_default();
             if !queue.is_stuck {
-                queue.bytes += message.bytes();
-                queue.waiting.push_back(Arc::clone(message));
+                queue.bytes += message.accounted_bytes();
+                queue.messages.push_back(Arc::clone(message));
             }
         }
         drop(queues);
@@ -105,35 +102,35 @@ impl Relay {
     }
 
     /// Returns the next frame for each node that has none on its way.
-    fn next(&self) -> Vec<(NodeId, Bytes)> {
+    fn next_frames(&self) -> Vec<(NodeId, Bytes)> {
         let mut frames = Vec::new();
-        for (node, queue) in self.queues().iter_mut() {
-            if queue.is_busy || queue.waiting.is_empty() {
+        for (node, queue) in self.lock_queues().iter_mut() {
+            if queue.is_sending || queue.messages.is_empty() {
                 continue;
             }
             let mut body = BytesMut::new();
             VERSION.put(&mut body);
             while body.len() < FRAME_BYTES
-                && let Some(message) = queue.waiting.pop_front()
+                && let Some(message) = queue.messages.pop_front()
             {
-                queue.bytes -= message.bytes();
-                put(&mut body, &message);
+                queue.bytes -= message.accounted_bytes();
+                encode_message(&mut body, &message);
             }
-            queue.is_busy = true;
+            queue.is_sending = true;
             frames.push((*node, body.freeze()));
         }
         frames
     }
 
     /// Records a frame's outcome. If it was lost the connection is down, so the queue is dropped.
-    fn done(&self, node: NodeId, has_arrived: bool) {
-        let mut queues = self.queues();
+    fn finish_frame(&self, node: NodeId, has_arrived: bool) {
+        let mut queues = self.lock_queues();
         if let Some(queue) = queues.get_mut(&node) {
-            (queue.is_busy, queue.is_stuck) = (false, false);
+            (queue.is_sending, queue.is_stuck) = (false, false);
             if !has_arrived {
-                *queue = Queue::default();
+                *queue = RelayQueue::default();
             }
-            if queue.waiting.is_empty() {
+            if queue.messages.is_empty() {
                 queues.remove(&node);
             }
         }
@@ -143,12 +140,12 @@ impl Relay {
 }
 
 /// Sends what is published here to the other nodes, until the node stops.
-pub(super) async fn run(channels: &Channels) {
+pub(super) async fn run_relay(channels: &PubSubBroker) {
     let relay = &channels.relay;
     let mut under_way = FuturesUnordered::new();
     loop {
-        for (node, body) in relay.next() {
-            let asked = channels.relay(node, body);
+        for (node, body) in relay.next_frames() {
+            let asked = channels.send_relay_frame(node, body);
             under_way.push(async move {
                 let has_arrived = match asked {
                     Some(waiting) => waiting.await.is_ok(),
@@ -159,40 +156,39 @@ pub(super) async fn run(channels: &Channels) {
         }
         tokio::select! {
             biased;
-            Some((node, has_arrived)) = under_way.next() => relay.done(node, has_arrived),
+            Some((node, has_arrived)) = under_way.next() => relay.finish_frame(node, has_arrived),
             () = relay.filled.notified() => {}
         }
     }
 }
 
-impl Channels {
-    fn relay(&self, node: NodeId, body: Bytes) -> Option<Waiting> {
-        let peer = self.ctx.transport().peer(node).filter(knows_channels)?;
-        peer.request(Kind::Publish, GroupId::default(), body).ok()
+impl PubSubBroker {
+    fn send_relay_frame(&self, node: NodeId, body: Bytes) -> Option<PendingPeerResponse> {
+        let peer = self.ctx.transport().peer(node).filter(supports_pubsub)?;
+        peer.request(PeerRequestKind::Publish, GroupId::default(), body).ok()
     }
 
-    /// Takes what was published at another node.
-    pub(crate) fn handle_publish(&self, mut body: Bytes) -> Result<Bytes, Refused> {
-        body.version(VERSION, "published messages")?;
+    pub(crate) fn handle_publish(&self, mut body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
+        body.expect_version(VERSION, "published messages")?;
         while !body.is_empty() {
-            let (to, channel, payload) = get(&mut body)?;
-            self.deliver(to, &channel, &payload);
+            let (to, channel, payload) = decode_message(&mut body)?;
+            self.deliver_locally(to, &channel, &payload);
         }
         Ok(Bytes::new())
     }
 }
 
-fn put(body: &mut BytesMut, message: &Message) {
+fn encode_message(body: &mut BytesMut, message: &PubSubMessage) {
     (message.to as u8).put(body);
-    body.bytes16(&message.channel);
-    body.bytes32(&message.payload);
+    body.put_bytes16(&message.channel);
+    body.put_bytes32(&message.payload);
 }
 
-fn get(body: &mut Bytes) -> Result<(Interest, Bytes, Bytes), DecodeError> {
+fn decode_message(body: &mut Bytes) -> Result<(SubscriptionKind, Bytes, Bytes), DecodeError> {
     let to = match body.read::<u8>()? {
-        0 => Interest::Channel,
-        2 => Interest::ShardChannel,
+        0 => SubscriptionKind::Channel,
+        2 => SubscriptionKind::ShardChannel,
         other => return Err(DecodeError::Invalid(format!("a message to what is {other}"))),
     };
-    Ok((to, Bytes16.get(body)?, body.read()?))
+    Ok((to, Bytes16Format.get(body)?, body.read()?))
 }

@@ -1,5 +1,5 @@
-//! The change feed: watches over all shards that can be resumed at any node (decision 42).
-//! [`Feed`] owns the mirrors that watches share; [`Node::watch`] opens one.
+//! The change feed: watches over all shards that can be resumed at any node (decision 26).
+//! [`ChangeFeed`] owns the mirrors that watches share; [`Node::watch`] opens one.
 //!
 //! ```text
 //!   watch --+-- shard 1: the history of the replica here
@@ -24,33 +24,32 @@ use bytes::Bytes;
 use futures_util::future::{select_all, try_join_all};
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, ShardId};
-use steadfast_state::keyspace::event::Event;
-use steadfast_state::permissions::{Denied, Need, Permission};
+use steadfast_state::keyspace::event::KeyEvent;
+use steadfast_state::permissions::{AccessDenied, CommandPermission, RequiredAccess};
 use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
-use self::remote::Mirror;
+use self::remote::ShardHistoryMirror;
 use super::Node;
-use crate::node::api::Refusal;
-use crate::node::context::Context;
-use crate::node::replicas::Replicas;
-use crate::replica::history::{Cursor, History, Page};
+use crate::node::api::RequestRefusal;
+use crate::node::context::NodeContext;
+use crate::node::replicas::LocalReplicas;
+use crate::replica::history::{EventCursor, EventPage, ShardEventHistory};
 
 mod remote;
 
-/// What the watches of a node share.
-pub(crate) struct Feed {
-    ctx: Arc<Context>,
-    replicas: Arc<Replicas>,
-    mirrors: Mutex<BTreeMap<ShardId, Weak<Mirror>>>,
+pub(crate) struct ChangeFeed {
+    ctx: Arc<NodeContext>,
+    replicas: Arc<LocalReplicas>,
+    mirrors: Mutex<BTreeMap<ShardId, Weak<ShardHistoryMirror>>>,
     backfills: Semaphore,
     /// Each watch holds a clone, so that they can be counted.
     watches: Arc<()>,
 }
 
-impl Feed {
-    pub(crate) fn new(ctx: Arc<Context>, replicas: Arc<Replicas>) -> Self {
+impl ChangeFeed {
+    pub(crate) fn new(ctx: Arc<NodeContext>, replicas: Arc<LocalReplicas>) -> Self {
         Self {
             ctx,
             replicas,
@@ -61,44 +60,40 @@ impl Feed {
     }
 }
 
-/// What a watch yields.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Item {
-    /// A key of this shard changed.
-    Event(ShardId, Event),
+pub enum WatchItem {
+    Event(ShardId, KeyEvent),
     /// Events of this shard may be missing here: no reachable replica has them any more.
     Gap(ShardId),
 }
 
-/// Why a watch was not opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum WatchError {
+pub enum OpenWatchError {
     /// The position cannot be used.
     #[error("the position is damaged, belongs to another cluster, or is ahead of this one")]
     BadPosition,
     /// A shard cannot be reached, or the caller may not watch.
     #[error(transparent)]
-    Unavailable(#[from] Refusal),
+    Unavailable(#[from] RequestRefusal),
 }
 
 /// A watch cannot follow a shard from this node. Its position stays valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this node reaches no up-to-date replica of shard {0}")]
-pub struct Stalled(pub ShardId);
+pub struct WatchStalledError(pub ShardId);
 
-/// Follows the changes of keys with a prefix.
 #[derive(Debug)]
-pub struct Watch {
-    feed: Arc<Feed>,
+pub struct PrefixWatch {
+    feed: Arc<ChangeFeed>,
     cluster: ClusterId,
     prefix: Bytes,
     /// The node, acting for the client. `None`: the node watches for itself.
     client: Option<Node>,
-    shards: Vec<Followed>,
+    shards: Vec<WatchedShard>,
     /// Which of them was read last. They take turns.
     current: usize,
     /// What is left of that read.
-    page: Page,
+    page: EventPage,
     /// When its next round may begin.
     next_round: Instant,
     /// Counts the watches of the node.
@@ -106,54 +101,54 @@ pub struct Watch {
 }
 
 #[derive(Debug)]
-struct Followed {
+struct WatchedShard {
     shard: ShardId,
     /// All before it has been yielded.
-    cursor: Cursor,
+    cursor: EventCursor,
     /// Whether this round has read it to its end.
-    is_read: bool,
-    /// Keeps the mirror running while no replica here will do.
-    mirror: Option<Arc<Mirror>>,
+    is_drained: bool,
+    /// Keeps the mirror running while no local replica is usable.
+    mirror: Option<Arc<ShardHistoryMirror>>,
 }
 
 impl Node {
-    /// Watches the keys with this prefix, after a [position](Watch::position) or from now on.
+    /// Watches the keys with this prefix, after a [position](PrefixWatch::position) or from now on.
     pub async fn watch(
         &self,
         prefix: Bytes,
         after: Option<&str>,
         deadline: Instant,
-    ) -> Result<Watch, WatchError> {
-        self.permit_watch(&prefix).map_err(Refusal::from)?;
+    ) -> Result<PrefixWatch, OpenWatchError> {
+        self.authorize_watch(&prefix).map_err(RequestRefusal::from)?;
         let shards = self.inner.replicas.data_shards()?;
-        let mut watch = Watch::open(&self.inner.feed, &shards, prefix, deadline).await?;
+        let mut watch = PrefixWatch::open(&self.inner.feed, &shards, prefix, deadline).await?;
         if let Some(after) = after {
-            watch.rewind(after).ok_or(WatchError::BadPosition)?;
+            watch.rewind(after).ok_or(OpenWatchError::BadPosition)?;
         }
-        Ok(Watch { client: Some(self.clone()), ..watch })
+        Ok(PrefixWatch { client: Some(self.clone()), ..watch })
     }
 
-    fn permit_watch(&self, prefix: &[u8]) -> Result<(), Denied> {
-        self.permit(|rights| rights.within(&Permission::WATCH, prefix).map(drop)).map(drop)
+    fn authorize_watch(&self, prefix: &[u8]) -> Result<(), AccessDenied> {
+        self.authorize(|rights| rights.narrow_prefix(&CommandPermission::WATCH, prefix).map(drop)).map(drop)
     }
 }
 
-impl Watch {
+impl PrefixWatch {
     /// Watches these shards, of which there is at least one, from now on.
     pub(crate) async fn open(
-        feed: &Arc<Feed>,
+        feed: &Arc<ChangeFeed>,
         shards: &[ShardId],
         prefix: Bytes,
         deadline: Instant,
-    ) -> Result<Self, Refusal> {
-        let cluster = feed.ctx.directory.member().ok_or(Refusal::NoCluster)?.cluster;
+    ) -> Result<Self, RequestRefusal> {
+        let cluster = feed.ctx.directory.member().ok_or(RequestRefusal::NoCluster)?.cluster;
         let follow = |shard| async move {
-            let cursor = feed.head(shard, deadline).await?;
-            Ok::<_, Refusal>(Followed { shard, cursor, is_read: false, mirror: None })
+            let cursor = feed.head_cursor(shard, deadline).await?;
+            Ok::<_, RequestRefusal>(WatchedShard { shard, cursor, is_drained: false, mirror: None })
         };
         let shards = try_join_all(shards.iter().copied().map(follow)).await?;
         let watches = Arc::clone(&feed.watches);
-        let (feed, page, next_round) = (Arc::clone(feed), Page::default(), Instant::now());
+        let (feed, page, next_round) = (Arc::clone(feed), EventPage::default(), Instant::now());
         let (client, current) = (None, 0);
         Ok(Self { feed, cluster, prefix, client, shards, current, page, next_round, watches })
     }
@@ -169,8 +164,8 @@ impl Watch {
     }
 
     /// Fails once its client may watch none of these keys. It then yields nothing, and its position stays.
-    pub fn permit(&self) -> Result<(), Denied> {
-        self.client.as_ref().map_or(Ok(()), |node| node.permit_watch(&self.prefix))
+    pub fn authorize(&self) -> Result<(), AccessDenied> {
+        self.client.as_ref().map_or(Ok(()), |node| node.authorize_watch(&self.prefix))
     }
 
     /// Returns the position right after the last item.
@@ -180,11 +175,11 @@ impl Watch {
 
     /// Returns the next item, or `None` if there is none for [`limits::WATCH_PROGRESS_INTERVAL`]. The position
     /// moves past other keys meanwhile. Cancelling the call loses nothing.
-    pub async fn next(&mut self) -> Result<Option<Item>, Stalled> {
+    pub async fn next(&mut self) -> Result<Option<WatchItem>, WatchStalledError> {
         let deadline = Instant::now() + limits::WATCH_PROGRESS_INTERVAL;
         loop {
             let item = self.next_buffered();
-            if item.is_some() || deadline <= Instant::now() || self.permit().is_err() {
+            if item.is_some() || deadline <= Instant::now() || self.authorize().is_err() {
                 return Ok(item);
             }
             // A long way through history must not keep the node from its other work.
@@ -194,52 +189,52 @@ impl Watch {
     }
 
     /// Returns the next item if it has been read already. Keys that its client may not watch are passed over.
-    pub fn next_buffered(&mut self) -> Option<Item> {
-        let rights = self.client.as_ref().map_or(Ok(None), Node::rights).ok()?;
-        let Some(rights) = rights else { return self.pop() };
-        rights.within(&Permission::WATCH, &self.prefix).ok()?;
-        std::iter::from_fn(|| self.pop()).find(|item| match item {
-            Item::Event(_, event) => rights.covers(Need::Watch, event.key.as_bytes()),
-            Item::Gap(_) => true,
+    pub fn next_buffered(&mut self) -> Option<WatchItem> {
+        let rights = self.client.as_ref().map_or(Ok(None), Node::caller_rights).ok()?;
+        let Some(rights) = rights else { return self.pop_item() };
+        rights.narrow_prefix(&CommandPermission::WATCH, &self.prefix).ok()?;
+        std::iter::from_fn(|| self.pop_item()).find(|item| match item {
+            WatchItem::Event(_, event) => rights.has_prefix_for(RequiredAccess::Watch, event.key.as_bytes()),
+            WatchItem::Gap(_) => true,
         })
     }
 
-    fn pop(&mut self) -> Option<Item> {
-        let Followed { shard, cursor, .. } = &mut self.shards[self.current];
+    fn pop_item(&mut self) -> Option<WatchItem> {
+        let WatchedShard { shard, cursor, .. } = &mut self.shards[self.current];
         if *cursor < self.page.start {
             *cursor = self.page.start;
-            return Some(Item::Gap(*shard));
+            return Some(WatchItem::Gap(*shard));
         }
         let event = self.page.pop();
         *cursor = if self.page.is_empty() { self.page.end.max(*cursor) } else { self.page.start };
-        event.map(|event| Item::Event(*shard, event))
+        event.map(|event| WatchItem::Event(*shard, event))
     }
 
     /// Reads a page of the next shard that has one, or else waits until one has.
-    async fn read_page(&mut self, deadline: Instant) -> Result<(), Stalled> {
+    async fn read_page(&mut self, deadline: Instant) -> Result<(), WatchStalledError> {
         if self.next_round <= Instant::now() {
             self.begin_round();
         }
         let mut idle = Vec::new();
         for step in 1..=self.shards.len() {
             let at = (self.current + step) % self.shards.len();
-            let history = self.shards[at].history(&self.feed)?;
-            let Followed { shard, cursor, is_read, .. } = self.shards[at];
-            if is_read || history.end() <= cursor {
+            let history = self.shards[at].current_history(&self.feed)?;
+            let WatchedShard { shard, cursor, is_drained, .. } = self.shards[at];
+            if is_drained || history.end_cursor() <= cursor {
                 idle.push((history, cursor));
                 continue;
             }
-            let mut page = history.read(cursor, &self.prefix);
+            let mut page = history.read_page(cursor, &self.prefix);
             if cursor < page.start {
                 let older = self.feed.backfill(shard, cursor, &self.prefix).await;
                 page = older.filter(|older| older.start < page.start).unwrap_or(page);
             }
-            self.shards[at].is_read = history.end() <= page.end;
+            self.shards[at].is_drained = history.end_cursor() <= page.end;
             (self.current, self.page) = (at, page);
             return Ok(());
         }
         sleep_until(self.next_round).await;
-        let waits = idle.iter().map(|(history, cursor)| Box::pin(history.passed(*cursor)));
+        let waits = idle.iter().map(|(history, cursor)| Box::pin(history.wait_past(*cursor)));
         tokio::select! {
             biased;
             _first = select_all(waits) => {}
@@ -250,35 +245,35 @@ impl Watch {
 
     fn begin_round(&mut self) {
         let watches = u32::try_from(Arc::strong_count(&self.watches)).unwrap_or(u32::MAX);
-        let length = limits::WATCH_WAKE_INTERVAL_EACH.saturating_mul(watches);
+        let length = limits::WAKE_INTERVAL_PER_WATCH.saturating_mul(watches);
         self.next_round = Instant::now() + length.max(limits::WATCH_WAKE_INTERVAL_MIN);
-        self.shards.iter_mut().for_each(|followed| followed.is_read = false);
+        self.shards.iter_mut().for_each(|followed| followed.is_drained = false);
     }
 }
 
-impl Followed {
+impl WatchedShard {
     /// Returns the history to read now: replicas come, go and fall behind.
-    fn history(&mut self, feed: &Arc<Feed>) -> Result<Arc<History>, Stalled> {
-        if let Some(history) = feed.replicas.get(self.shard).and_then(|here| here.history()) {
+    fn current_history(&mut self, feed: &Arc<ChangeFeed>) -> Result<Arc<ShardEventHistory>, WatchStalledError> {
+        if let Some(history) = feed.replicas.get(self.shard).and_then(|here| here.event_history()) {
             self.mirror = None;
             return Ok(history);
         }
-        let mirror = self.mirror.get_or_insert_with(|| feed.mirror(self.shard, self.cursor));
-        mirror.history().ok_or(Stalled(self.shard))
+        let mirror = self.mirror.get_or_insert_with(|| feed.get_or_start_mirror(self.shard, self.cursor));
+        mirror.history_if_fresh().ok_or(WatchStalledError(self.shard))
     }
 }
 
-impl fmt::Debug for Feed {
+impl fmt::Debug for ChangeFeed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Feed({})", self.ctx.me())
+        write!(f, "Feed({})", self.ctx.node_id())
     }
 }
 
 /// Writes a cursor for each shard and a checksum that covers the cluster id, all in hexadecimal:
 /// `index[.offset]- ... checksum`, such as `1f-2a.3-9-5c0e11d7`.
-fn format_position(cluster: ClusterId, cursors: impl Iterator<Item = Cursor>) -> String {
+fn format_position(cluster: ClusterId, cursors: impl Iterator<Item = EventCursor>) -> String {
     let mut text = String::new();
-    for Cursor { index, offset } in cursors {
+    for EventCursor { index, offset } in cursors {
         let written = match offset {
             0 => write!(text, "{index:x}-"),
             _ => write!(text, "{index:x}.{offset:x}-"),
@@ -292,11 +287,11 @@ fn format_position(cluster: ClusterId, cursors: impl Iterator<Item = Cursor>) ->
 }
 
 /// Accepts exactly what [`format_position()`] returns for this cluster.
-fn parse_position(cluster: ClusterId, text: &str) -> Option<Vec<Cursor>> {
+fn parse_position(cluster: ClusterId, text: &str) -> Option<Vec<EventCursor>> {
     let cursor = |text: &str| {
         let (index, offset) = text.split_once('.').unwrap_or((text, "0"));
         let index = u64::from_str_radix(index, 16).ok()?;
-        Some(Cursor { index, offset: u32::from_str_radix(offset, 16).ok()? })
+        Some(EventCursor { index, offset: u32::from_str_radix(offset, 16).ok()? })
     };
     let (cursors, _checksum) = text.rsplit_once('-')?;
     let cursors: Vec<_> = cursors.split('-').map(cursor).collect::<Option<_>>()?;
@@ -315,7 +310,7 @@ mod tests {
     fn watch_position_is_refused_when_damaged_or_foreign() {
         let mut random = StdRng::seed_from_u64(1);
         for shards in (1..5).cycle().take(2_000) {
-            let cursor = |_| Cursor { index: random.random(), offset: random.random_range(0..3) };
+            let cursor = |_| EventCursor { index: random.random(), offset: random.random_range(0..3) };
             let cursors: Vec<_> = (0..shards).map(cursor).collect();
             let text = format_position(ClusterId(7), cursors.iter().copied());
             assert_eq!(parse_position(ClusterId(7), &text), Some(cursors));
@@ -324,11 +319,7 @@ mod tests {
             assert_eq!(parse_position(ClusterId(7), &text[..at]), None);
             let other = ["", "-", ".", "+", "0", "ff", "\u{e9}"].choose(&mut random).unwrap();
             damaged.replace_range(at..=at, other);
-            assert_eq!(
-                parse_position(ClusterId(7), &damaged).is_some(),
-                damaged == text,
-                "{damaged}"
-            );
+            assert_eq!(parse_position(ClusterId(7), &damaged).is_some(), damaged == text, "{damaged}");
         }
     }
 }

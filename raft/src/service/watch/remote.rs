@@ -1,4 +1,4 @@
-//! Reading the history of a replica at another node. A [`Mirror`] copies it for all local watches.
+//! Reading the history of a replica at another node. A [`ShardHistoryMirror`] copies it for all local watches.
 //!
 //! ```text
 //!   request   0                        where does the shard's log end?    an empty page there
@@ -10,44 +10,44 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
-use steadfast_codec::types::{NodeId, Release, ShardId};
-use steadfast_codec::{DecodeError, Encode, Source, limits};
+use steadfast_codec::types::{NodeId, ReleaseVersion, ShardId};
+use steadfast_codec::{ByteSource, DecodeError, Encode, limits};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::Feed;
-use crate::node::api::Refusal;
+use super::ChangeFeed;
+use crate::node::api::RequestRefusal;
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
-use crate::replica::history::{Cursor, History, Page};
+use crate::replica::history::{EventCursor, EventPage, ShardEventHistory};
 use crate::sys::runtime;
-use crate::transport::frame::{Kind, Reason, Refused};
+use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 
 #[derive(Debug)]
-pub(super) struct Mirror {
-    history: Arc<History>,
-    /// When a replica last answered.
+pub(super) struct ShardHistoryMirror {
+    history: Arc<ShardEventHistory>,
+    /// When a replica last responded.
     updated: Mutex<Instant>,
 }
 
-impl Mirror {
-    /// Returns the copy, unless no replica has answered for too long.
-    pub(super) fn history(&self) -> Option<Arc<History>> {
-        let is_fresh = self.updated().elapsed() <= limits::WATCH_STALENESS_MAX;
+impl ShardHistoryMirror {
+    /// Returns the copy, unless no replica has responded for too long.
+    pub(super) fn history_if_fresh(&self) -> Option<Arc<ShardEventHistory>> {
+        let is_fresh = self.lock_updated_at().elapsed() <= limits::WATCH_STALENESS_MAX;
         is_fresh.then(|| Arc::clone(&self.history))
     }
 
-    fn updated(&self) -> MutexGuard<'_, Instant> {
+    fn lock_updated_at(&self) -> MutexGuard<'_, Instant> {
         self.updated.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Request {
+enum ShardHistoryRequest {
     Head,
-    Read { from: Cursor, prefix: Bytes },
+    Read { from: EventCursor, prefix: Bytes },
 }
 
-impl Request {
+impl ShardHistoryRequest {
     fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         match self {
@@ -62,38 +62,36 @@ impl Request {
 
     fn decode(mut body: Bytes) -> Result<Self, DecodeError> {
         match body.read::<u8>()? {
-            0 => body.end().map(|()| Self::Head),
+            0 => body.expect_end().map(|()| Self::Head),
             1 => Ok(Self::Read { from: body.read()?, prefix: body }),
             other => Err(DecodeError::Invalid(format!("history request {other}"))),
         }
     }
 }
 
-impl Feed {
+impl ChangeFeed {
     /// Returns the mirror of a shard. A new one begins at `start`.
-    pub(super) fn mirror(self: &Arc<Self>, shard: ShardId, start: Cursor) -> Arc<Mirror> {
+    pub(super) fn get_or_start_mirror(self: &Arc<Self>, shard: ShardId, start: EventCursor) -> Arc<ShardHistoryMirror> {
         let mut mirrors = self.mirrors.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(mirror) = mirrors.get(&shard).and_then(Weak::upgrade) {
             return mirror;
         }
-        let history = Arc::new(History::new(start, self.ctx.table().history_bytes_max()));
-        let mirror = Arc::new(Mirror { history, updated: Mutex::new(Instant::now()) });
+        let history = Arc::new(ShardEventHistory::new(start, self.ctx.routing_table().history_bytes_max()));
+        let mirror = Arc::new(ShardHistoryMirror { history, updated: Mutex::new(Instant::now()) });
         mirrors.insert(shard, Arc::downgrade(&mirror));
-        self.ctx
-            .tasks
-            .add(runtime::spawn(Arc::clone(self).update_mirror(shard, Arc::downgrade(&mirror))));
+        self.ctx.tasks.add(runtime::spawn(Arc::clone(self).update_mirror(shard, Arc::downgrade(&mirror))));
         mirror
     }
 
-    async fn update_mirror(self: Arc<Self>, shard: ShardId, mirror: Weak<Mirror>) {
+    async fn update_mirror(self: Arc<Self>, shard: ShardId, mirror: Weak<ShardHistoryMirror>) {
         while let Some(mirror) = mirror.upgrade() {
-            let page = self.fetch_page(shard, mirror.history.end(), &Bytes::new()).await;
+            let page = self.fetch_page(shard, mirror.history.end_cursor(), &Bytes::new()).await;
             let Some(page) = page else {
                 sleep(limits::WATCH_RETRY_INTERVAL).await;
                 continue;
             };
-            *mirror.updated() = Instant::now();
-            mirror.history.extend(&page);
+            *mirror.lock_updated_at() = Instant::now();
+            mirror.history.append_page(&page);
             if !page.is_full() {
                 sleep(limits::WATCH_WAKE_INTERVAL_MIN).await;
             }
@@ -101,56 +99,46 @@ impl Feed {
     }
 
     /// Fetches events that are too old for this node, for one watch.
-    pub(super) async fn backfill(
-        &self,
-        shard: ShardId,
-        from: Cursor,
-        prefix: &Bytes,
-    ) -> Option<Page> {
+    pub(super) async fn backfill(&self, shard: ShardId, from: EventCursor, prefix: &Bytes) -> Option<EventPage> {
         let _permit = self.backfills.acquire().await.expect("it is never closed");
         self.fetch_page(shard, from, prefix).await
     }
 
     /// Returns the cursor after all that the shard has committed, linearizably.
-    pub(super) async fn head(&self, shard: ShardId, deadline: Instant) -> Result<Cursor, Refusal> {
+    pub(super) async fn head_cursor(&self, shard: ShardId, deadline: Instant) -> Result<EventCursor, RequestRefusal> {
         let started = Instant::now();
         let attempts = async {
             while !self.ctx.tasks.is_stopping() {
                 if let Some(here) = self.replicas.get(shard)
-                    && let Some(index) = here.confirmed_index().await
+                    && let Some(index) = here.confirmed_read_index().await
                 {
-                    return Ok(Cursor::after_entry(index));
+                    return Ok(EventCursor::after_entry(index));
                 }
                 for node in self.history_sources(shard) {
-                    if let Some(page) = self.ask_history(node, shard, &Request::Head).await {
+                    if let Some(page) = self.request_history_page(node, shard, &ShardHistoryRequest::Head).await {
                         return Ok(page.end);
                     }
                 }
                 sleep(limits::WATCH_RETRY_INTERVAL).await;
             }
-            Err(Refusal::Stopping { node: self.ctx.me() })
+            Err(RequestRefusal::Stopping { node: self.ctx.node_id() })
         };
         timeout_at(deadline, attempts).await.unwrap_or_else(|_elapsed| {
             if self.replicas.get(shard).is_none()
-                && self.ctx.table().meta().release() < Release::V0_2
+                && self.ctx.routing_table().cluster_map().release() < ReleaseVersion::V0_2
             {
-                return Err(Refusal::OldRelease);
+                return Err(RequestRefusal::OldRelease);
             }
-            Err(Refusal::NoLeader { shard, waited_ms: elapsed_ms(started) })
+            Err(RequestRefusal::NoLeader { shard, waited_ms: elapsed_ms(started) })
         })
     }
 
-    /// Returns the page at `from`, or else the one with the smallest gap. `None`: no other replica answers.
-    pub(super) async fn fetch_page(
-        &self,
-        shard: ShardId,
-        from: Cursor,
-        prefix: &Bytes,
-    ) -> Option<Page> {
-        let request = Request::Read { from, prefix: prefix.clone() };
+    /// Returns the page at `from`, or else the one with the smallest gap. `None`: no other replica responds.
+    pub(super) async fn fetch_page(&self, shard: ShardId, from: EventCursor, prefix: &Bytes) -> Option<EventPage> {
+        let request = ShardHistoryRequest::Read { from, prefix: prefix.clone() };
         let mut with_gaps = Vec::new();
         for node in self.history_sources(shard) {
-            match self.ask_history(node, shard, &request).await {
+            match self.request_history_page(node, shard, &request).await {
                 Some(page) if page.start == from => return Some(page),
                 page => with_gaps.extend(page),
             }
@@ -158,48 +146,47 @@ impl Feed {
         with_gaps.into_iter().min_by_key(|page| page.start)
     }
 
-    /// Returns the other nodes with a replica, the one that was heard from last first.
+    /// Returns the other nodes with a replica, most recent contact first.
     fn history_sources(&self, shard: ShardId) -> Vec<NodeId> {
-        let mut nodes = self.ctx.other_nodes(&self.ctx.table().meta().replicas(shard));
+        let mut nodes = self.ctx.other_nodes(&self.ctx.routing_table().cluster_map().replicas(shard));
         let silence_ms = |node| self.ctx.transport().peer(node)?.heard_ms_ago();
         nodes.sort_by_cached_key(|node| silence_ms(*node).unwrap_or(u64::MAX));
         nodes
     }
 
-    async fn ask_history(&self, node: NodeId, shard: ShardId, request: &Request) -> Option<Page> {
-        let (peer, group) =
-            (self.ctx.transport().peer(node)?, self.ctx.table().record(shard)?.group);
-        let answer = async {
-            let waiting = peer.request(Kind::History, group, request.encode())?;
-            let body = timeout(limits::HISTORY_ANSWER_TIMEOUT, waiting).await??;
+    async fn request_history_page(
+        &self,
+        node: NodeId,
+        shard: ShardId,
+        request: &ShardHistoryRequest,
+    ) -> Option<EventPage> {
+        let (peer, group) = (self.ctx.transport().peer(node)?, self.ctx.routing_table().shard_record(shard)?.group);
+        let response = async {
+            let waiting = peer.request(PeerRequestKind::History, group, request.encode())?;
+            let body = timeout(limits::HISTORY_RESPONSE_TIMEOUT, waiting).await??;
             Ok::<_, Box<dyn std::error::Error + Send + Sync>>(body)
         };
-        let body = answer.await;
+        let body = response.await;
         let body = body.inspect_err(|error| tracing::debug!(%node, %shard, %error, "no history"));
-        let page = Page::decode(body.ok()?);
+        let page = EventPage::decode(body.ok()?);
         page.inspect_err(|error| tracing::error!(%node, %shard, %error, "unreadable history")).ok()
     }
 
-    /// Answers another node from the replica here.
-    pub(crate) async fn handle_history(
-        &self,
-        replica: Shard,
-        body: Bytes,
-    ) -> Result<Bytes, Refused> {
-        let not_now = |why| Refused::new(Reason::NotNow, why);
+    pub(crate) async fn handle_history(&self, replica: Shard, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
+        let not_now = |why| PeerRequestRefusal::new(PeerRefusalReason::NotNow, why);
         if self.ctx.tasks.is_stopping() {
             return Err(not_now("this node is stopping"));
         }
-        let page = match Request::decode(body)? {
-            Request::Head => {
-                let index = replica.confirmed_index().await;
-                Page::empty(Cursor::after_entry(index.ok_or_else(|| not_now("no leader answers"))?))
+        let page = match ShardHistoryRequest::decode(body)? {
+            ShardHistoryRequest::Head => {
+                let index = replica.confirmed_read_index().await;
+                EventPage::empty(EventCursor::after_entry(index.ok_or_else(|| not_now("no leader answers"))?))
             }
-            Request::Read { from, prefix } => {
-                let history = replica.history().ok_or_else(|| not_now("this replica is stale"))?;
-                match timeout(limits::HISTORY_POLL_MAX, history.passed(from)).await {
-                    Ok(()) => history.read(from, &prefix),
-                    Err(_elapsed) => Page::empty(from),
+            ShardHistoryRequest::Read { from, prefix } => {
+                let history = replica.event_history().ok_or_else(|| not_now("this replica is stale"))?;
+                match timeout(limits::HISTORY_POLL_MAX, history.wait_past(from)).await {
+                    Ok(()) => history.read_page(from, &prefix),
+                    Err(_elapsed) => EventPage::empty(from),
                 }
             }
         };
@@ -216,13 +203,13 @@ mod tests {
 
     #[test]
     fn history_requests_round_trip_or_are_refused() {
-        let read = Request::Read { from: Cursor { index: 2, offset: 3 }, prefix: "a".into() };
+        let read = ShardHistoryRequest::Read { from: EventCursor { index: 2, offset: 3 }, prefix: "a".into() };
         assert_eq!(read.encode(), b"\x01\0\0\0\0\0\0\0\x02\0\0\0\x03a"[..]);
-        assert_eq!(Request::Head.encode(), [0][..]);
+        assert_eq!(ShardHistoryRequest::Head.encode(), [0][..]);
         let mut random = StdRng::seed_from_u64(1);
         for length in (0..20).cycle().take(2_000) {
             let bytes: Bytes = (0..length).map(|_| random.random_range(0..3)).collect();
-            if let Ok(request) = Request::decode(bytes.clone()) {
+            if let Ok(request) = ShardHistoryRequest::decode(bytes.clone()) {
                 assert_eq!(request.encode(), bytes);
             }
         }

@@ -8,47 +8,47 @@ use std::{fmt, io};
 use bytes::Bytes;
 use steadfast_codec::limits::SLED_CACHE_BYTES;
 
-use crate::snapshot::ReadFailure;
+use crate::snapshot::SnapshotReadFailure;
 
 /// A sled database, with sled's panics turned into errors.
-pub(super) struct Database {
+pub(super) struct SledDatabase {
     path: PathBuf,
     /// `None` once closed.
     db: Option<sled::Db>,
 }
 
-impl Database {
+impl SledDatabase {
     /// Creates a database in an empty directory.
     pub(super) fn create(path: &Path) -> io::Result<Self> {
-        Self::start(path, &config(path).create_new(true)).map_err(io_error)
+        Self::open_with_config(path, &sled_config(path).create_new(true)).map_err(to_io_error)
     }
 
     /// Opens an unpublished database: one that was just written, or a copy. Not as `temporary`: sled would remove it
     /// all at once, which would stall the log.
-    pub(super) fn open(path: &Path) -> Result<Self, ReadFailure> {
-        Self::start(path, &config(path))
+    pub(super) fn open(path: &Path) -> Result<Self, SnapshotReadFailure> {
+        Self::open_with_config(path, &sled_config(path))
     }
 
-    fn start(path: &Path, config: &sled::Config) -> Result<Self, ReadFailure> {
-        let db = guarded(|| config.open())?;
+    fn open_with_config(path: &Path, config: &sled::Config) -> Result<Self, SnapshotReadFailure> {
+        let db = catch_sled_panic(|| config.open())?;
         Ok(Self { path: path.to_owned(), db: Some(db) })
     }
 
     pub(super) fn insert(&self, key: &[u8], value: Vec<u8>) -> io::Result<()> {
-        guarded(|| self.db().insert(key, value)).map_err(io_error)?;
+        catch_sled_panic(|| self.db().insert(key, value)).map_err(to_io_error)?;
         Ok(())
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadFailure> {
-        let value = guarded(|| self.db().get(key))?;
+    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, SnapshotReadFailure> {
+        let value = catch_sled_panic(|| self.db().get(key))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     /// Hands everything to the operating system, and returns once sled is done with the files.
     /// What they hold is not durable yet.
     pub(super) fn close(mut self) -> io::Result<()> {
-        guarded(|| self.db().flush()).map_err(io_error)?;
-        self.drop_db().map_err(io_error)?;
+        catch_sled_panic(|| self.db().flush()).map_err(to_io_error)?;
+        self.drop_db().map_err(to_io_error)?;
         // A sled thread that is still working on the files keeps the locked descriptor open.
         File::open(self.path.join("db"))?.lock()
     }
@@ -58,16 +58,16 @@ impl Database {
     }
 
     /// Drops sled's handle, which syncs, and panics where it cannot.
-    fn drop_db(&mut self) -> Result<(), ReadFailure> {
+    fn drop_db(&mut self) -> Result<(), SnapshotReadFailure> {
         let db = self.db.take();
-        guarded(|| {
+        catch_sled_panic(|| {
             drop(db);
             Ok(())
         })
     }
 }
 
-impl Drop for Database {
+impl Drop for SledDatabase {
     fn drop(&mut self) {
         if let Err(failure) = self.drop_db() {
             let path = self.path.display();
@@ -76,7 +76,7 @@ impl Drop for Database {
     }
 }
 
-impl fmt::Debug for Database {
+impl fmt::Debug for SledDatabase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Database").field("path", &self.path).finish_non_exhaustive()
     }
@@ -84,7 +84,7 @@ impl fmt::Debug for Database {
 
 /// Returns how all databases are opened: with a small cache, since each chunk is touched once, and without the periodic
 /// flush thread.
-fn config(path: &Path) -> sled::Config {
+fn sled_config(path: &Path) -> sled::Config {
     sled::Config::new()
         .path(path)
         .cache_capacity(SLED_CACHE_BYTES)
@@ -97,29 +97,29 @@ fn config(path: &Path) -> sled::Config {
 /// A node must survive that: a snapshot that cannot be written or read is an error like others.
 /// What sled leaves behind after a panic is not used again: writers and readers give up on their
 /// first error.
-pub(super) fn guarded<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, ReadFailure> {
+pub(super) fn catch_sled_panic<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, SnapshotReadFailure> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => Ok(value),
-        Ok(Err(error)) => Err(failure(error)),
-        Err(_panic) => Err(ReadFailure::Io(io::Error::other("sled panicked; see standard error"))),
+        Ok(Err(error)) => Err(classify_sled_error(error)),
+        Err(_panic) => Err(SnapshotReadFailure::Io(io::Error::other("sled panicked; see standard error"))),
     }
 }
 
 /// Classifies sled's errors. Only one of them indicates damage.
-pub(super) fn failure(error: sled::Error) -> ReadFailure {
+pub(super) fn classify_sled_error(error: sled::Error) -> SnapshotReadFailure {
     match error {
-        sled::Error::Corruption { .. } => ReadFailure::Damaged(error.to_string()),
-        sled::Error::Io(error) => ReadFailure::Io(error),
-        sled::Error::CollectionNotFound(_)
-        | sled::Error::Unsupported(_)
-        | sled::Error::ReportableBug(_) => ReadFailure::Io(io::Error::other(error)),
+        sled::Error::Corruption { .. } => SnapshotReadFailure::Damaged(error.to_string()),
+        sled::Error::Io(error) => SnapshotReadFailure::Io(error),
+        sled::Error::CollectionNotFound(_) | sled::Error::Unsupported(_) | sled::Error::ReportableBug(_) => {
+            SnapshotReadFailure::Io(io::Error::other(error))
+        }
     }
 }
 
 /// Converts the failure of a call that reads nothing back.
-fn io_error(failure: ReadFailure) -> io::Error {
+fn to_io_error(failure: SnapshotReadFailure) -> io::Error {
     match failure {
-        ReadFailure::Damaged(what) => io::Error::other(what),
-        ReadFailure::Io(error) => error,
+        SnapshotReadFailure::Damaged(what) => io::Error::other(what),
+        SnapshotReadFailure::Io(error) => error,
     }
 }

@@ -1,4 +1,4 @@
-//! Snapshots as sled databases: one fresh database per snapshot (D3).
+//! Snapshots as sled databases: one fresh database per snapshot (decision 10).
 //!
 //! ```text
 //!   <position>/             db, conf, blobs/ ...   sled's files, as it left them
@@ -61,19 +61,19 @@ use bytes::{Bytes, BytesMut};
 use steadfast_codec::limits::SLED_ROW_BYTES;
 use steadfast_codec::types::{GroupId, LogPosition};
 
-use self::database::Database;
-use self::seal::Files;
-use super::folder::{SnapshotFolder, with_suffix};
-use super::manifest::{SEALED_BYTES_MAX, check_publishable, open_chunk, open_manifest, seal_chunk};
+use self::database::SledDatabase;
+use self::seal::SledFileList;
+use super::folder::{SnapshotDirectory, with_suffix};
+use super::manifest::{SEALED_BYTES_MAX, check_publishable, decode_and_check_manifest, seal_chunk, unseal_chunk};
 use super::{
-    Manifest, ReadFailure, SnapshotError, SnapshotReader, SnapshotWriter, Snapshots, Tally, Thread,
-    verify,
+    DiskThread, SnapshotChunkHasher, SnapshotError, SnapshotManifest, SnapshotReadFailure, SnapshotReader,
+    SnapshotStore, SnapshotWriter, verify_snapshot,
 };
 use crate::mutant::Mutant;
-use crate::sys::disk::{Disk, ProtectedDisk, RealDisk};
+use crate::sys::disk::{Disk, RealDisk, WriteProtectedDisk};
 
 /// The key of the manifest. It sorts after all chunks.
-const MANIFEST: &[u8] = b"manifest";
+const MANIFEST_KEY: &[u8] = b"manifest";
 
 /// How many keys follow a row before its bytes do: more than sled keeps in a page.
 const ROWS_BEHIND: usize = 17;
@@ -87,10 +87,9 @@ fn row_key(chunk: u64, row: u32) -> Vec<u8> {
     key
 }
 
-/// Keeps snapshots as sled databases.
 #[derive(Debug)]
-pub struct SledSnapshots {
-    shelf: SnapshotFolder,
+pub struct SledSnapshotStore {
+    directory: SnapshotDirectory,
     /// Where copies are made, if not beside the originals.
     scratch: Option<PathBuf>,
     /// Numbers the copies, so that readers do not share them.
@@ -102,26 +101,20 @@ pub struct SledSnapshots {
     one_copy: Mutex<()>,
 }
 
-impl SledSnapshots {
+impl SledSnapshotStore {
     /// Opens the snapshots below `root`, creating it if need be.
     pub fn open(root: &Path) -> io::Result<Self> {
-        let shelf = SnapshotFolder::open(Arc::new(RealDisk), root)?;
+        let directory = SnapshotDirectory::open(Arc::new(RealDisk), root)?;
         let (copies, copying) = (AtomicU64::new(0), RwLock::default());
-        Ok(Self { shelf, scratch: None, copies, copying, one_copy: Mutex::default() })
+        Ok(Self { directory, scratch: None, copies, copying, one_copy: Mutex::default() })
     }
 
     /// Returns the snapshots below `root`, read-only. Nothing there changes: copies are made in the directory
     /// `scratch`.
-    pub fn kept(root: &Path, scratch: &Path) -> Self {
-        let shelf = SnapshotFolder::kept(Arc::new(ProtectedDisk::new(root)), root);
+    pub(crate) fn open_read_only(root: &Path, scratch: &Path) -> Self {
+        let directory = SnapshotDirectory::open_read_only(Arc::new(WriteProtectedDisk::new(root)), root);
         let (copies, copying) = (AtomicU64::new(0), RwLock::default());
-        Self {
-            shelf,
-            scratch: Some(scratch.to_owned()),
-            copies,
-            copying,
-            one_copy: Mutex::default(),
-        }
+        Self { directory, scratch: Some(scratch.to_owned()), copies, copying, one_copy: Mutex::default() }
     }
 
     /// Copies the published snapshot at `place` and opens the copy.
@@ -130,89 +123,84 @@ impl SledSnapshots {
         place: &Path,
         group: GroupId,
         position: LogPosition,
-    ) -> Result<SledReader, ReadFailure> {
+    ) -> Result<SledSnapshotReader, SnapshotReadFailure> {
         let number = self.copies.fetch_add(1, Ordering::Relaxed);
-        let copy = Scratch(match &self.scratch {
+        let copy = TempSnapshotDir(match &self.scratch {
             Some(scratch) => scratch.join(format!("copy{number}")),
             None => with_suffix(place, &format!("copy{number}")),
         });
         copy.remove()?;
         let alone = self.one_copy.lock().unwrap_or_else(PoisonError::into_inner);
-        seal::copy(self.shelf.disk(), place, &copy.0)?;
+        seal::copy_verified(self.directory.disk(), place, &copy.0)?;
         drop(alone);
         let place = copy.0.clone();
-        SledReader::open(&place, group, position, Some(copy))
+        SledSnapshotReader::open(&place, group, position, Some(copy))
     }
 }
 
-impl Snapshots for SledSnapshots {
-    fn thread(&self) -> Thread {
-        Thread::Blocking
+impl SnapshotStore for SledSnapshotStore {
+    fn blocking_thread(&self) -> DiskThread {
+        DiskThread::Blocking
     }
 
-    fn clean(&self) -> io::Result<()> {
-        self.shelf.clean()
+    fn remove_unpublished(&self) -> io::Result<()> {
+        self.directory.remove_unpublished()
     }
 
     fn list(&self, group: GroupId) -> io::Result<Vec<LogPosition>> {
-        self.shelf.list(group)
+        self.directory.list(group)
     }
 
-    fn write(&self, group: GroupId, position: LogPosition) -> io::Result<Box<dyn SnapshotWriter>> {
-        let place = Scratch(self.shelf.begin(group, position)?);
-        let database = Database::create(&place.0)?;
-        let (shelf, tally, rows) = (self.shelf.clone(), Tally::default(), VecDeque::new());
-        Ok(Box::new(SledWriter { database, place, shelf, group, position, tally, rows }))
+    fn create_writer(&self, group: GroupId, position: LogPosition) -> io::Result<Box<dyn SnapshotWriter>> {
+        let temp_dir = TempSnapshotDir(self.directory.create_unpublished_dir(group, position)?);
+        let database = SledDatabase::create(&temp_dir.0)?;
+        let (directory, tally, rows) = (self.directory.clone(), SnapshotChunkHasher::default(), VecDeque::new());
+        Ok(Box::new(SledSnapshotWriter { database, temp_dir, directory, group, position, tally, rows }))
     }
 
-    fn read(
-        &self,
-        group: GroupId,
-        position: LogPosition,
-    ) -> Result<Box<dyn SnapshotReader>, SnapshotError> {
+    fn open_reader(&self, group: GroupId, position: LogPosition) -> Result<Box<dyn SnapshotReader>, SnapshotError> {
         let copying = self.copying.read().unwrap_or_else(PoisonError::into_inner);
-        let place = self.shelf.find(group, position)?;
+        let place = self.directory.find_published(group, position)?;
         let opened = self.open_copy(&place, group, position);
         drop(copying);
         match opened {
             Ok(reader) => Ok(Box::new(reader)),
-            Err(failure) => Err(failure.of(group, position)),
+            Err(failure) => Err(failure.into_snapshot_error(group, position)),
         }
     }
 
     fn remove(&self, group: GroupId, position: LogPosition) -> io::Result<()> {
         let _nobody_copies = self.copying.write().unwrap_or_else(PoisonError::into_inner);
-        self.shelf.remove(group, position)
+        self.directory.remove(group, position)
     }
 
-    fn reading_bytes(&self) -> io::Result<Option<u64>> {
+    fn read_scratch_bytes(&self) -> io::Result<Option<u64>> {
         let _nobody_removes = self.copying.read().unwrap_or_else(PoisonError::into_inner);
         let mut largest = 0;
-        for place in self.shelf.published()? {
-            let files = Files::below(self.shelf.disk(), &place)?;
-            largest = largest.max(files.len_bytes(self.shelf.disk())?);
+        for place in self.directory.published_paths()? {
+            let files = SledFileList::scan_dir(self.directory.disk(), &place)?;
+            largest = largest.max(files.total_bytes(self.directory.disk())?);
         }
         Ok(Some(largest))
     }
 }
 
-/// Writes one snapshot.
 #[derive(Debug)]
-struct SledWriter {
+struct SledSnapshotWriter {
     // Fields are dropped in order: the database before its directory.
-    database: Database,
-    place: Scratch,
-    shelf: SnapshotFolder,
+    database: SledDatabase,
+    temp_dir: TempSnapshotDir,
+    directory: SnapshotDirectory,
     group: GroupId,
     position: LogPosition,
-    tally: Tally,
+    tally: SnapshotChunkHasher,
     /// Rows whose keys are inserted, but not yet their values.
     rows: VecDeque<(Vec<u8>, Vec<u8>)>,
 }
 
-impl SledWriter {
+impl SledSnapshotWriter {
     /// Inserts the oldest rows, until this many are left.
-    fn put_rows(&mut self, left: usize) -> io::Result<()> {
+    fn flush_rows(&mut self, left: usize) -> io::Result<()> {
         while left < self.rows.len()
             && let Some((key, bytes)) = self.rows.pop_front()
         {
@@ -222,31 +210,31 @@ impl SledWriter {
     }
 }
 
-impl SnapshotWriter for SledWriter {
-    fn chunk(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let number = self.tally.chunks();
+impl SnapshotWriter for SledSnapshotWriter {
+    fn write_chunk(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let number = self.tally.chunk_count();
         for (row, bytes) in (0..).zip(seal_chunk(number, bytes).chunks(SLED_ROW_BYTES)) {
             let key = row_key(number, row);
             self.database.insert(&key, Vec::new())?;
             self.rows.push_back((key, bytes.to_vec()));
-            self.put_rows(ROWS_BEHIND)?;
+            self.flush_rows(ROWS_BEHIND)?;
         }
-        self.tally.add(bytes);
+        self.tally.add_chunk(bytes);
         Ok(())
     }
 
-    fn publish(mut self: Box<Self>, manifest: &Manifest) -> io::Result<bool> {
+    fn publish(mut self: Box<Self>, manifest: &SnapshotManifest) -> io::Result<bool> {
         check_publishable(&self.tally, manifest, self.group, self.position)?;
-        self.put_rows(0)?;
-        self.database.insert(MANIFEST, manifest.encode().into())?;
-        let Self { database, place, shelf, group, position, .. } = *self;
+        self.flush_rows(0)?;
+        self.database.insert(MANIFEST_KEY, manifest.encode().into())?;
+        let Self { database, temp_dir, directory, group, position, .. } = *self;
         database.close()?;
-        let read = read_back(shelf.disk(), &place.0, manifest)?;
-        let sealed = seal::seal(shelf.disk(), &place.0)?;
-        if Mutant::SnapshotNoRename.is_on() {
-            seal::copy_unsynced(shelf.disk(), &place.0, &shelf.place(group, position))?;
+        let read = verify_in_place(directory.disk(), &temp_dir.0, manifest)?;
+        let sealed = seal::seal_database(directory.disk(), &temp_dir.0)?;
+        if Mutant::SnapshotNoRename.is_enabled() {
+            seal::mutant_copy_unsynced(directory.disk(), &temp_dir.0, &directory.snapshot_path(group, position))?;
         } else {
-            shelf.publish(group, position)?;
+            directory.publish(group, position)?;
         }
         Ok(read == sealed)
     }
@@ -254,56 +242,54 @@ impl SnapshotWriter for SledWriter {
 
 /// Reads a closed database in place, and checks all of it. Returns the hash of its files as they were when sled had
 /// opened them.
-fn read_back(disk: &dyn Disk, place: &Path, manifest: &Manifest) -> io::Result<u128> {
-    let files = Files::below(disk, place)?;
+fn verify_in_place(disk: &dyn Disk, place: &Path, manifest: &SnapshotManifest) -> io::Result<u128> {
+    let files = SledFileList::scan_dir(disk, place)?;
     let open = || {
-        let opened = SledReader::open(place, manifest.group, manifest.position, None);
-        opened.map_err(|failure| failure.of(manifest.group, manifest.position))
+        let opened = SledSnapshotReader::open(place, manifest.group, manifest.position, None);
+        opened.map_err(|failure| failure.into_snapshot_error(manifest.group, manifest.position))
     };
     // On the first open, sled clears what it left past the end, and may split the last page.
     open()?.database.close()?;
-    files.keep_alone(disk, place)?;
+    files.remove_unlisted(disk, place)?;
     let mut reader = open()?;
     let hash = files.hash(disk, place)?;
-    verify(&mut reader)?;
+    verify_snapshot(&mut reader)?;
     reader.database.close()?;
-    files.keep_alone(disk, place)?;
+    files.remove_unlisted(disk, place)?;
     Ok(hash)
 }
 
-/// Reads one snapshot, from a copy of its own.
 #[derive(Debug)]
-struct SledReader {
+struct SledSnapshotReader {
     // Fields are dropped in order: the database before its directory.
-    database: Database,
-    manifest: Manifest,
-    _copy: Option<Scratch>,
+    database: SledDatabase,
+    manifest: SnapshotManifest,
+    _copy: Option<TempSnapshotDir>,
 }
 
-impl SledReader {
+impl SledSnapshotReader {
     fn open(
         place: &Path,
         group: GroupId,
         position: LogPosition,
-        copy: Option<Scratch>,
-    ) -> Result<Self, ReadFailure> {
-        let database = Database::open(place)?;
-        let manifest = database.get(MANIFEST)?;
-        let manifest =
-            manifest.ok_or_else(|| ReadFailure::Damaged("it has no manifest".to_owned()))?;
-        let manifest = open_manifest(manifest, group, position)?;
+        copy: Option<TempSnapshotDir>,
+    ) -> Result<Self, SnapshotReadFailure> {
+        let database = SledDatabase::open(place)?;
+        let manifest = database.get(MANIFEST_KEY)?;
+        let manifest = manifest.ok_or_else(|| SnapshotReadFailure::Damaged("it has no manifest".to_owned()))?;
+        let manifest = decode_and_check_manifest(manifest, group, position)?;
         Ok(Self { database, manifest, _copy: copy })
     }
 
-    fn read_chunk(&self, number: u64) -> Result<Bytes, ReadFailure> {
-        let missing = || ReadFailure::Damaged(format!("chunk {number} is missing"));
+    fn read_chunk_rows(&self, number: u64) -> Result<Bytes, SnapshotReadFailure> {
+        let missing = || SnapshotReadFailure::Damaged(format!("chunk {number} is missing"));
         let mut row = self.database.get(&row_key(number, 0))?.ok_or_else(missing)?;
         let mut sealed = BytesMut::with_capacity(SEALED_BYTES_MAX);
         let mut rows = 1;
         loop {
             sealed.extend_from_slice(&row);
             if SEALED_BYTES_MAX < sealed.len() {
-                return Err(ReadFailure::Damaged(format!("chunk {number} is too large")));
+                return Err(SnapshotReadFailure::Damaged(format!("chunk {number} is too large")));
             }
             if row.len() != SLED_ROW_BYTES {
                 break;
@@ -312,26 +298,26 @@ impl SledReader {
             row = next;
             rows += 1;
         }
-        open_chunk(number, sealed.freeze())
+        unseal_chunk(number, sealed.freeze())
     }
 }
 
-impl SnapshotReader for SledReader {
-    fn manifest(&self) -> &Manifest {
+impl SnapshotReader for SledSnapshotReader {
+    fn manifest(&self) -> &SnapshotManifest {
         &self.manifest
     }
 
-    fn chunk(&mut self, number: u64) -> Result<Bytes, SnapshotError> {
-        let chunk = self.read_chunk(number);
-        chunk.map_err(|failure| failure.of(self.manifest.group, self.manifest.position))
+    fn read_chunk(&mut self, number: u64) -> Result<Bytes, SnapshotError> {
+        let chunk = self.read_chunk_rows(number);
+        chunk.map_err(|failure| failure.into_snapshot_error(self.manifest.group, self.manifest.position))
     }
 }
 
 /// A directory that is removed on drop, unless it was renamed by then.
 #[derive(Debug)]
-struct Scratch(PathBuf);
+struct TempSnapshotDir(PathBuf);
 
-impl Scratch {
+impl TempSnapshotDir {
     fn remove(&self) -> io::Result<()> {
         match RealDisk.remove_dir_all(&self.0) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -340,7 +326,7 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
+impl Drop for TempSnapshotDir {
     fn drop(&mut self) {
         if let Err(error) = self.remove() {
             let path = self.0.display();

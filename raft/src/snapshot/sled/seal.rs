@@ -14,25 +14,24 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use steadfast_codec::limits::SNAPSHOT_COPY_BYTES;
-use steadfast_codec::{Encode, Envelope, Source};
+use steadfast_codec::{ByteSource, Encode, FileEnvelope};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::snapshot::ReadFailure;
-use crate::snapshot::folder::read_file;
+use crate::snapshot::SnapshotReadFailure;
+use crate::snapshot::folder::read_snapshot_file;
 use crate::sys::disk::{Disk, DiskFile};
 
-/// The name of the file that holds the seal.
-pub(super) const SEAL: &str = "seal";
+pub(super) const SEAL_FILE: &str = "seal";
 const VERSION: u16 = 1;
-const ENVELOPE: Envelope = Envelope { name: "seal", magic: *b"sfsnseal", version: VERSION };
-const BYTES: usize = 30;
+const ENVELOPE: FileEnvelope = FileEnvelope { name: "seal", magic: *b"sfsnseal", version: VERSION };
+const SEAL_FILE_BYTES: usize = 30;
 
 /// Seals the closed database in `directory`, and makes all of it durable. Returns the hash.
-pub(super) fn seal(disk: &dyn Disk, directory: &Path) -> io::Result<u128> {
-    let found = Files::below(disk, directory)?;
+pub(super) fn seal_database(disk: &dyn Disk, directory: &Path) -> io::Result<u128> {
+    let found = SledFileList::scan_dir(disk, directory)?;
     let hash = found.hash(disk, directory)?;
-    let file = disk.create(&directory.join(SEAL))?;
-    file.write_at(&encode(hash), 0)?;
+    let file = disk.create(&directory.join(SEAL_FILE))?;
+    file.write_at(&encode_seal(hash), 0)?;
     file.sync_all()?;
     for path in &found.files {
         disk.open(path)?.sync_all()?;
@@ -45,35 +44,35 @@ pub(super) fn seal(disk: &dyn Disk, directory: &Path) -> io::Result<u128> {
 }
 
 /// Copies the sealed database at `from` into a new directory, if it is as it was sealed.
-pub(super) fn copy(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), ReadFailure> {
-    let sealed = decode(read_file(disk, &from.join(SEAL), BYTES)?)?;
-    let found = Files::below(disk, from)?;
-    check_room(disk, to.parent().unwrap_or(from), found.len_bytes(disk)?)?;
+pub(super) fn copy_verified(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), SnapshotReadFailure> {
+    let sealed = decode_seal(read_snapshot_file(disk, &from.join(SEAL_FILE), SEAL_FILE_BYTES)?)?;
+    let found = SledFileList::scan_dir(disk, from)?;
+    check_free_space(disk, to.parent().unwrap_or(from), found.total_bytes(disk)?)?;
     for path in &found.directories {
-        disk.create_dir_all(&to.join(within(from, path)))?;
+        disk.create_dir_all(&to.join(relative_path(from, path)))?;
     }
     disk.create_dir_all(to)?;
-    if hash(disk, from, &found.files, Some(to))? != sealed {
-        return Err(ReadFailure::Damaged("its files do not match its seal".to_owned()));
+    if hash_and_copy_files(disk, from, &found.files, Some(to))? != sealed {
+        return Err(SnapshotReadFailure::Damaged("its files do not match its seal".to_owned()));
     }
     Ok(())
 }
 
 /// Copies the sealed database at `from` to `to`, its seal included, and syncs nothing: what a mutant
 /// does instead of renaming it.
-pub(super) fn copy_unsynced(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
-    let found = Files::below(disk, from)?;
+pub(super) fn mutant_copy_unsynced(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
+    let found = SledFileList::scan_dir(disk, from)?;
     for path in &found.directories {
-        disk.create_dir_all(&to.join(within(from, path)))?;
+        disk.create_dir_all(&to.join(relative_path(from, path)))?;
     }
     disk.create_dir_all(to)?;
-    let hash = hash(disk, from, &found.files, Some(to))?;
-    disk.create(&to.join(SEAL))?.write_at(&encode(hash), 0)
+    let hash = hash_and_copy_files(disk, from, &found.files, Some(to))?;
+    disk.create(&to.join(SEAL_FILE))?.write_at(&encode_seal(hash), 0)
 }
 
 /// Refuses a copy that would fill the disk: the log needs the space more than a reader does.
-fn check_room(disk: &dyn Disk, directory: &Path, needed_bytes: u64) -> io::Result<()> {
-    let free_bytes = disk.space(directory)?.free_bytes;
+fn check_free_space(disk: &dyn Disk, directory: &Path, needed_bytes: u64) -> io::Result<()> {
+    let free_bytes = disk.disk_space(directory)?.free_bytes;
     if free_bytes < needed_bytes {
         let what = format!("reading it takes {needed_bytes} bytes of disk, {free_bytes} are free");
         return Err(io::Error::new(io::ErrorKind::StorageFull, what));
@@ -82,30 +81,21 @@ fn check_room(disk: &dyn Disk, directory: &Path, needed_bytes: u64) -> io::Resul
 }
 
 /// Returns the hash of `files` below `directory`, and copies each to `to` on the way.
-fn hash(
-    disk: &dyn Disk,
-    directory: &Path,
-    files: &[PathBuf],
-    to: Option<&Path>,
-) -> io::Result<u128> {
+fn hash_and_copy_files(disk: &dyn Disk, directory: &Path, files: &[PathBuf], to: Option<&Path>) -> io::Result<u128> {
     let mut hasher = Xxh3::new();
     for path in files {
-        let name = within(directory, path);
+        let name = relative_path(directory, path);
         let file = disk.open(path)?;
         hasher.update(name.as_os_str().as_encoded_bytes());
         hasher.update(&[0]);
         hasher.update(&file.len_bytes()?.to_be_bytes());
         let copy = to.map(|to| disk.create(&to.join(name))).transpose()?;
-        hash_bytes(&mut hasher, &*file, copy.as_deref())?;
+        hash_and_copy_file(&mut hasher, &*file, copy.as_deref())?;
     }
     Ok(hasher.digest128())
 }
 
-fn hash_bytes(
-    hasher: &mut Xxh3,
-    file: &dyn DiskFile,
-    copy: Option<&dyn DiskFile>,
-) -> io::Result<()> {
+fn hash_and_copy_file(hasher: &mut Xxh3, file: &dyn DiskFile, copy: Option<&dyn DiskFile>) -> io::Result<()> {
     let mut block = vec![0; SNAPSHOT_COPY_BYTES];
     let mut offset = 0;
     loop {
@@ -124,15 +114,15 @@ fn hash_bytes(
 }
 
 /// The files of a database, sorted by path.
-pub(super) struct Files {
+pub(super) struct SledFileList {
     files: Vec<PathBuf>,
     directories: Vec<PathBuf>,
 }
 
-impl Files {
+impl SledFileList {
     /// Finds sled's files in `directory` and in the directories in it: sled makes one, for large
     /// values, and none below that.
-    pub(super) fn below(disk: &dyn Disk, directory: &Path) -> io::Result<Self> {
+    pub(super) fn scan_dir(disk: &dyn Disk, directory: &Path) -> io::Result<Self> {
         let mut files = Vec::new();
         let mut directories = Vec::new();
         for path in disk.list(directory)? {
@@ -145,47 +135,46 @@ impl Files {
                 Err(error) => return Err(error),
             }
         }
-        files.retain(|path| is_part(path));
+        files.retain(|path| is_database_file(path));
         files.sort();
         Ok(Self { files, directories })
     }
 
-    /// Returns how many bytes they have together.
-    pub(super) fn len_bytes(&self, disk: &dyn Disk) -> io::Result<u64> {
+    pub(super) fn total_bytes(&self, disk: &dyn Disk) -> io::Result<u64> {
         self.files.iter().map(|path| disk.open(path)?.len_bytes()).sum()
     }
 
     /// Returns the hash of what they hold now.
     pub(super) fn hash(&self, disk: &dyn Disk, directory: &Path) -> io::Result<u128> {
-        hash(disk, directory, &self.files, None)
+        hash_and_copy_files(disk, directory, &self.files, None)
     }
 
     /// Removes files added since: sled saves its page locations to speed up the next open.
-    pub(super) fn keep_alone(&self, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
-        let now = Self::below(disk, directory)?.files.into_iter();
+    pub(super) fn remove_unlisted(&self, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
+        let now = Self::scan_dir(disk, directory)?.files.into_iter();
         now.filter(|path| !self.files.contains(path)).try_for_each(|path| disk.remove_file(&path))
     }
 }
 
 /// Returns whether the file is part of the database. One that sled was still generating is not: it only prevents the
 /// database from opening.
-fn is_part(path: &Path) -> bool {
-    let is_seal = path.file_name().is_some_and(|name| name == SEAL);
+fn is_database_file(path: &Path) -> bool {
+    let is_seal = path.file_name().is_some_and(|name| name == SEAL_FILE);
     let is_unfinished = path.extension().is_some_and(|suffix| suffix == "generating");
     !is_seal && !is_unfinished
 }
 
-fn within<'a>(directory: &Path, path: &'a Path) -> &'a Path {
+fn relative_path<'a>(directory: &Path, path: &'a Path) -> &'a Path {
     path.strip_prefix(directory).expect("it was found below")
 }
 
-fn encode(hash: u128) -> Bytes {
-    ENVELOPE.wrap(|out| hash.put(out))
+fn encode_seal(hash: u128) -> Bytes {
+    ENVELOPE.encode(|out| hash.put(out))
 }
 
-fn decode(bytes: Bytes) -> Result<u128, ReadFailure> {
-    let damaged = |why| ReadFailure::Damaged(format!("its seal is damaged: {why}"));
-    let (version, mut body) = ENVELOPE.open(bytes).map_err(damaged)?;
+fn decode_seal(bytes: Bytes) -> Result<u128, SnapshotReadFailure> {
+    let damaged = |why| SnapshotReadFailure::Damaged(format!("its seal is damaged: {why}"));
+    let (version, mut body) = ENVELOPE.decode(bytes).map_err(damaged)?;
     if version != VERSION {
         let what = format!("the seal has version {version}; this program knows {VERSION}");
         return Err(io::Error::new(io::ErrorKind::Unsupported, what).into());

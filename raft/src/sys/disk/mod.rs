@@ -18,7 +18,7 @@ use std::{fmt, io};
 use rustix::io::Errno;
 use tokio::runtime::Handle;
 
-pub use protected::ProtectedDisk;
+pub(crate) use protected::WriteProtectedDisk;
 pub use real::RealDisk;
 pub use sim::SimDisk;
 
@@ -26,14 +26,13 @@ pub mod protected;
 pub mod real;
 pub mod sim;
 
-/// A tree of files.
 pub trait Disk: fmt::Debug + Send + Sync + 'static {
     /// Returns how long a sync of the log takes now, in simulations. `None` on a real disk: its
     /// calls take their time themselves, so the log's writer belongs on a thread of its own.
-    fn simulated_sync(&self) -> Option<Duration>;
+    fn simulated_sync_latency(&self) -> Option<Duration>;
     /// Returns the thread for all other calls, each of which may block on the device.
-    fn thread(&self) -> Thread {
-        if self.simulated_sync().is_none() { Thread::Blocking } else { Thread::Runtime }
+    fn blocking_thread(&self) -> DiskThread {
+        if self.simulated_sync_latency().is_none() { DiskThread::Blocking } else { DiskThread::Runtime }
     }
     /// Creates an empty file for reading and writing. Fails if it exists.
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
@@ -44,33 +43,24 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
     /// Returns the paths of the files and directories in `directory`, sorted.
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>>;
-    /// Creates a directory and those above it.
     fn create_dir_all(&self, directory: &Path) -> io::Result<()>;
     /// Renames a file or directory, replacing a file at `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Removes a file.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
-    /// Removes a directory and all in it.
     fn remove_dir_all(&self, directory: &Path) -> io::Result<()>;
-    /// Makes the entries of `directory` durable.
     fn sync_dir(&self, directory: &Path) -> io::Result<()>;
-    /// Returns the disk space below `directory`.
-    fn space(&self, directory: &Path) -> io::Result<Space>;
+    fn disk_space(&self, directory: &Path) -> io::Result<DiskSpace>;
     /// Returns the unit in which the device below `directory` writes without tearing, at least
     /// 512; 4096 where it cannot be learnt.
     fn sector_bytes(&self, directory: &Path) -> io::Result<usize>;
 }
 
-/// The space on a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Space {
-    /// Bytes that can still be written.
+pub struct DiskSpace {
     pub free_bytes: u64,
-    /// Bytes that it holds in all.
     pub total_bytes: u64,
 }
 
-/// An open file.
 pub trait DiskFile: fmt::Debug + Send + Sync {
     /// Reads up to `buffer.len()` bytes at `offset`; fewer only at the end of the file.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
@@ -78,9 +68,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     /// Makes the bytes durable, and the length where reading them back needs it.
     fn sync_data(&self) -> io::Result<()>;
-    /// Makes bytes and metadata durable.
     fn sync_all(&self) -> io::Result<()>;
-    /// Returns the length in bytes.
     fn len_bytes(&self) -> io::Result<u64>;
     /// Preallocates the file up to this many bytes. Their contents are unspecified.
     fn allocate(&self, bytes: u64) -> io::Result<()>;
@@ -88,35 +76,34 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
 
 /// Returns whether a call failed for lack of space or inodes, by a quota, or because the file system is read-only. It
 /// may succeed once space is freed.
-pub fn is_full(error: &io::Error) -> bool {
+pub(crate) fn is_disk_full(error: &io::Error) -> bool {
     use io::ErrorKind::{QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     [StorageFull, QuotaExceeded, ReadOnlyFilesystem].contains(&error.kind())
 }
 
 /// Returns whether a file was not opened for lack of a descriptor, which says nothing of the disk.
-pub fn is_short(error: &io::Error) -> bool {
+pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
     let codes = [Errno::MFILE, Errno::NFILE].map(Errno::raw_os_error);
     error.raw_os_error().is_some_and(|code| codes.contains(&code))
 }
 
 /// Returns whether a call may be retried after this error. A sync never may: after one fails, the disk's contents are
 /// unknown.
-pub fn is_passing(error: &io::Error) -> bool {
-    is_full(error) || is_short(error)
+pub(crate) fn is_transient(error: &io::Error) -> bool {
+    is_disk_full(error) || is_out_of_descriptors(error)
 }
 
 /// Which thread may wait for the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Thread {
+pub enum DiskThread {
     /// A thread outside the runtime: a sync can block indefinitely.
     Blocking,
     /// The runtime's own: in simulations, which must be deterministic.
     Runtime,
 }
 
-impl Thread {
-    /// Does `work` there.
-    pub async fn run<T, E, F>(self, work: F) -> Result<T, E>
+impl DiskThread {
+    pub(crate) async fn run<T, E, F>(self, work: F) -> Result<T, E>
     where
         F: FnOnce() -> Result<T, E> + Send + 'static,
         T: Send + 'static,
@@ -133,7 +120,7 @@ impl Thread {
 
     /// Drops `value` there, without waiting. For values that are slow to drop: a state has an allocation per key, and
     /// an open snapshot has files to remove.
-    pub fn discard<T: Send + 'static>(self, value: T) {
+    pub(crate) fn drop_in_background<T: Send + 'static>(self, value: T) {
         match (self, Handle::try_current()) {
             (Self::Blocking, Ok(runtime)) => drop(runtime.spawn_blocking(|| drop(value))),
             // Without a runtime there is nothing to block.
@@ -154,36 +141,36 @@ mod tests {
     use super::{Disk, RealDisk, SimDisk, real};
 
     #[test]
-    fn the_real_disk_conforms() {
+    fn real_disk_meets_the_contract() {
         let directory = tempfile::tempdir().unwrap();
-        conforms(&RealDisk, directory.path());
+        assert_disk_contract(&RealDisk, directory.path());
     }
 
     #[test]
-    fn the_simulated_disk_conforms() {
+    fn simulated_disk_meets_the_contract() {
         let disk = SimDisk::new(1);
         disk.create_dir_all(Path::new("/data")).unwrap();
-        conforms(&disk, Path::new("/data"));
+        assert_disk_contract(&disk, Path::new("/data"));
     }
 
-    fn conforms(disk: &dyn Disk, root: &Path) {
-        files_hold_what_was_written(disk, root);
-        names_are_listed_renamed_and_removed(disk, root);
-        directories_nest(disk, root);
-        locks_exclude(disk, root);
-        the_device_is_known(disk, root);
+    fn assert_disk_contract(disk: &dyn Disk, root: &Path) {
+        check_write_and_read_back(disk, root);
+        check_list_rename_remove(disk, root);
+        check_nested_directories(disk, root);
+        check_locks_are_exclusive(disk, root);
+        check_space_and_sector_size(disk, root);
     }
 
     #[track_caller]
-    fn fails<T>(result: std::io::Result<T>, kind: ErrorKind) {
+    fn assert_io_error<T>(result: std::io::Result<T>, kind: ErrorKind) {
         assert_eq!(result.err().expect("a failure").kind(), kind);
     }
 
-    fn files_hold_what_was_written(disk: &dyn Disk, root: &Path) {
+    fn check_write_and_read_back(disk: &dyn Disk, root: &Path) {
         let path = root.join("file");
-        fails(disk.open(&path), ErrorKind::NotFound);
+        assert_io_error(disk.open(&path), ErrorKind::NotFound);
         let file = disk.create(&path).unwrap();
-        fails(disk.create(&path), ErrorKind::AlreadyExists);
+        assert_io_error(disk.create(&path), ErrorKind::AlreadyExists);
         assert_eq!(file.len_bytes().unwrap(), 0);
         assert_eq!(file.read_at(&mut [0; 8], 0).unwrap(), 0);
 
@@ -210,50 +197,50 @@ mod tests {
         disk.remove_file(&path).unwrap();
     }
 
-    fn names_are_listed_renamed_and_removed(disk: &dyn Disk, root: &Path) {
+    fn check_list_rename_remove(disk: &dyn Disk, root: &Path) {
         let [a, b, c] = ["a", "b", "c"].map(|name| root.join(name));
         disk.create(&b).unwrap().write_at(b"b", 0).unwrap();
         disk.create(&a).unwrap();
         assert_eq!(disk.list(root).unwrap(), [a.clone(), b.clone()]);
 
         disk.rename(&b, &c).unwrap();
-        fails(disk.rename(&b, &c), ErrorKind::NotFound);
+        assert_io_error(disk.rename(&b, &c), ErrorKind::NotFound);
         disk.rename(&c, &a).unwrap();
         disk.sync_dir(root).unwrap();
         assert_eq!(disk.list(root).unwrap(), std::slice::from_ref(&a));
         assert_eq!(disk.open(&a).unwrap().len_bytes().unwrap(), 1);
 
         disk.remove_file(&a).unwrap();
-        fails(disk.remove_file(&a), ErrorKind::NotFound);
+        assert_io_error(disk.remove_file(&a), ErrorKind::NotFound);
         assert!(disk.list(root).unwrap().is_empty());
-        fails(disk.list(&a), ErrorKind::NotFound);
+        assert_io_error(disk.list(&a), ErrorKind::NotFound);
     }
 
-    fn directories_nest(disk: &dyn Disk, root: &Path) {
+    fn check_nested_directories(disk: &dyn Disk, root: &Path) {
         let top = root.join("top");
         let deep = top.join("deep");
-        fails(disk.create(&deep.join("file")), ErrorKind::NotFound);
-        fails(disk.sync_dir(&deep), ErrorKind::NotFound);
+        assert_io_error(disk.create(&deep.join("file")), ErrorKind::NotFound);
+        assert_io_error(disk.sync_dir(&deep), ErrorKind::NotFound);
         disk.create_dir_all(&deep).unwrap();
         disk.create_dir_all(&deep).unwrap();
         disk.create(&deep.join("file")).unwrap();
-        fails(disk.create_dir_all(&deep.join("file/below")), ErrorKind::NotADirectory);
-        fails(disk.list(&deep.join("file")), ErrorKind::NotADirectory);
-        fails(disk.open(&deep), ErrorKind::IsADirectory);
+        assert_io_error(disk.create_dir_all(&deep.join("file/below")), ErrorKind::NotADirectory);
+        assert_io_error(disk.list(&deep.join("file")), ErrorKind::NotADirectory);
+        assert_io_error(disk.open(&deep), ErrorKind::IsADirectory);
 
         let moved = root.join("moved");
         disk.rename(&top, &moved).unwrap();
         assert_eq!(disk.list(&moved.join("deep")).unwrap(), [moved.join("deep/file")]);
         disk.remove_dir_all(&moved).unwrap();
-        fails(disk.remove_dir_all(&moved), ErrorKind::NotFound);
+        assert_io_error(disk.remove_dir_all(&moved), ErrorKind::NotFound);
         assert!(disk.list(root).unwrap().is_empty());
     }
 
-    fn locks_exclude(disk: &dyn Disk, root: &Path) {
+    fn check_locks_are_exclusive(disk: &dyn Disk, root: &Path) {
         let path = root.join("lock");
         let first = disk.lock(&path).unwrap();
         first.write_at(b"held", 0).unwrap();
-        fails(disk.lock(&path), ErrorKind::WouldBlock);
+        assert_io_error(disk.lock(&path), ErrorKind::WouldBlock);
         drop(first);
         let second = disk.lock(&path).unwrap();
         assert_eq!(second.len_bytes().unwrap(), 4, "locking does not truncate");
@@ -261,19 +248,18 @@ mod tests {
         disk.remove_file(&path).unwrap();
     }
 
-    fn the_device_is_known(disk: &dyn Disk, root: &Path) {
-        let space = disk.space(root).unwrap();
+    fn check_space_and_sector_size(disk: &dyn Disk, root: &Path) {
+        let space = disk.disk_space(root).unwrap();
         assert!(0 < space.free_bytes && space.free_bytes <= space.total_bytes, "{space:?}");
         let bytes = disk.sector_bytes(root).unwrap();
         assert!(bytes.is_power_of_two() && 512 <= bytes, "{bytes}");
     }
 
     #[test]
-    fn a_disk_that_can_hold_no_more_files_has_no_room() {
+    fn disk_without_free_inodes_reports_no_free_space() {
         let here = rustix::fs::statvfs("/").unwrap();
         let free = |f_files, f_favail| {
-            real::space(&StatVfs { f_files, f_favail, f_bavail: 7, f_frsize: 4096, ..here })
-                .free_bytes
+            real::space_from_statvfs(&StatVfs { f_files, f_favail, f_bavail: 7, f_frsize: 4096, ..here }).free_bytes
         };
         assert_eq!([free(1_000, 0), free(1_000, 31), free(1_000, 32)], [0, 0, 7 * 4096]);
         assert_eq!(free(0, 0), 7 * 4096, "it does not count them");

@@ -6,22 +6,21 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::real::{RealDisk, RealFile};
-use super::{Disk, DiskFile, Space};
+use super::{Disk, DiskFile, DiskSpace};
 
-/// A disk on which nothing below `kept` is changed.
+/// A disk on which nothing below one directory is changed.
 #[derive(Clone, Debug)]
-pub struct ProtectedDisk {
-    kept: PathBuf,
+pub(crate) struct WriteProtectedDisk {
+    protected_dir: PathBuf,
 }
 
-impl ProtectedDisk {
-    /// Returns a disk that protects the directory `kept`.
-    pub fn new(kept: &Path) -> Self {
-        Self { kept: kept.to_owned() }
+impl WriteProtectedDisk {
+    pub(crate) fn new(kept: &Path) -> Self {
+        Self { protected_dir: kept.to_owned() }
     }
 
-    fn changing(&self, path: &Path) -> io::Result<RealDisk> {
-        if path.starts_with(&self.kept) {
+    fn disk_if_writable(&self, path: &Path) -> io::Result<RealDisk> {
+        if path.starts_with(&self.protected_dir) {
             let what = format!("{} is only read", path.display());
             return Err(io::Error::new(io::ErrorKind::ReadOnlyFilesystem, what));
         }
@@ -29,18 +28,18 @@ impl ProtectedDisk {
     }
 }
 
-impl Disk for ProtectedDisk {
-    fn simulated_sync(&self) -> Option<Duration> {
+impl Disk for WriteProtectedDisk {
+    fn simulated_sync_latency(&self) -> Option<Duration> {
         None
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
-        self.changing(path)?.create(path)
+        self.disk_if_writable(path)?.create(path)
     }
 
     /// Opens protected files read-only, so that permissions and mounts may forbid writes.
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
-        match self.changing(path) {
+        match self.disk_if_writable(path) {
             Ok(disk) => disk.open(path),
             Err(_kept) => Ok(Box::new(RealFile(File::open(path)?))),
         }
@@ -61,27 +60,27 @@ impl Disk for ProtectedDisk {
     }
 
     fn create_dir_all(&self, directory: &Path) -> io::Result<()> {
-        self.changing(directory)?.create_dir_all(directory)
+        self.disk_if_writable(directory)?.create_dir_all(directory)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.changing(from).and(self.changing(to))?.rename(from, to)
+        self.disk_if_writable(from).and(self.disk_if_writable(to))?.rename(from, to)
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.changing(path)?.remove_file(path)
+        self.disk_if_writable(path)?.remove_file(path)
     }
 
     fn remove_dir_all(&self, directory: &Path) -> io::Result<()> {
-        self.changing(directory)?.remove_dir_all(directory)
+        self.disk_if_writable(directory)?.remove_dir_all(directory)
     }
 
     fn sync_dir(&self, directory: &Path) -> io::Result<()> {
-        self.changing(directory)?.sync_dir(directory)
+        self.disk_if_writable(directory)?.sync_dir(directory)
     }
 
-    fn space(&self, directory: &Path) -> io::Result<Space> {
-        RealDisk.space(directory)
+    fn disk_space(&self, directory: &Path) -> io::Result<DiskSpace> {
+        RealDisk.disk_space(directory)
     }
 
     fn sector_bytes(&self, directory: &Path) -> io::Result<usize> {
@@ -96,13 +95,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_kept_is_read_and_never_changed() {
+    fn protected_directory_is_readable_but_not_writable() {
         let root = tempfile::tempdir().expect("a temporary directory");
         let (kept, other) = (root.path().join("kept"), root.path().join("other"));
         fs::create_dir(&kept).expect("it is new");
         let file = kept.join("file");
         fs::write(&file, b"bytes").expect("it is new");
-        let disk = ProtectedDisk::new(&kept);
+        let disk = WriteProtectedDisk::new(&kept);
         let opened = disk.open(&file).expect("it is there");
         let mut bytes = [0; 5];
         assert_eq!((opened.read_at(&mut bytes, 0).ok(), &bytes), (Some(5), b"bytes"));
@@ -123,9 +122,9 @@ mod tests {
     }
 
     #[test]
-    fn directory_lock_keeps_owners_and_readers_apart() {
+    fn directory_lock_excludes_readers_while_a_node_owns_it() {
         let root = tempfile::tempdir().expect("a temporary directory");
-        let (path, disk) = (root.path().join("lock"), ProtectedDisk::new(root.path()));
+        let (path, disk) = (root.path().join("lock"), WriteProtectedDisk::new(root.path()));
         let blocked = |locked: io::Result<Box<dyn DiskFile>>| {
             locked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
         };

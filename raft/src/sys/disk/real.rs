@@ -10,7 +10,7 @@ use rustix::fs::{Advice, FallocateFlags, StatVfs};
 use rustix::io::Errno;
 use steadfast_codec::limits::{self, FREED_BYTES_MAX};
 
-use super::{Disk, DiskFile, Space};
+use super::{Disk, DiskFile, DiskSpace};
 use crate::mutant::Mutant;
 
 /// The unit assumed where the device reports none. No device in use has a larger one.
@@ -18,12 +18,11 @@ const SECTOR_BYTES_UNKNOWN: usize = 4096;
 /// What every device writes without tearing, whatever it reports.
 const SECTOR_BYTES_MIN: usize = 512;
 
-/// The file system of this machine.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
 impl Disk for RealDisk {
-    fn simulated_sync(&self) -> Option<Duration> {
+    fn simulated_sync_latency(&self) -> Option<Duration> {
         None
     }
 
@@ -49,8 +48,7 @@ impl Disk for RealDisk {
 
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
         let entries = fs::read_dir(directory)?;
-        let mut paths =
-            entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<PathBuf>>>()?;
+        let mut paths = entries.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<PathBuf>>>()?;
         paths.sort();
         Ok(paths)
     }
@@ -68,7 +66,7 @@ impl Disk for RealDisk {
     }
 
     fn remove_dir_all(&self, directory: &Path) -> io::Result<()> {
-        if let Err(error) = shrink_below(directory) {
+        if let Err(error) = truncate_tree_gradually(directory) {
             // Shrinking only spares the device. What matters is that the files are removed.
             tracing::debug!(directory = %directory.display(), %error, "removed without being shortened");
         }
@@ -76,15 +74,15 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self, directory: &Path) -> io::Result<()> {
-        if Mutant::NoDirectoryFsync.is_on() {
+        if Mutant::NoDirectoryFsync.is_enabled() {
             return Ok(());
         }
         let directory = File::open(directory)?;
         retry_if_mutant(directory.sync_all(), || directory.sync_all())
     }
 
-    fn space(&self, directory: &Path) -> io::Result<Space> {
-        Ok(space(&rustix::fs::statvfs(directory)?))
+    fn disk_space(&self, directory: &Path) -> io::Result<DiskSpace> {
+        Ok(space_from_statvfs(&rustix::fs::statvfs(directory)?))
     }
 
     fn sector_bytes(&self, directory: &Path) -> io::Result<usize> {
@@ -95,32 +93,32 @@ impl Disk for RealDisk {
 
 /// Counts as free what an unprivileged process may use, and nothing if inodes are nearly exhausted: the last ones are
 /// kept for the files that startup rewrites.
-pub(super) fn space(stat: &StatVfs) -> Space {
+pub(super) fn space_from_statvfs(stat: &StatVfs) -> DiskSpace {
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
     // Some file systems do not count files.
     let has_files = stat.f_files == 0 || limits::FILES_FREE_MIN <= stat.f_favail;
     let free_bytes = if has_files { bytes(stat.f_bavail) } else { 0 };
-    Space { free_bytes, total_bytes: bytes(stat.f_blocks) }
+    DiskSpace { free_bytes, total_bytes: bytes(stat.f_blocks) }
 }
 
 /// Shortens the files below `directory`, piece by piece.
 ///
 /// With online discard (`mount -o discard`), the device does nothing else while it trims freed blocks: freeing 100 MiB
 /// at once stalls the log for 90 ms.
-fn shrink_below(directory: &Path) -> io::Result<()> {
+fn truncate_tree_gradually(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let kind = entry.file_type()?;
         if kind.is_dir() {
-            shrink_below(&entry.path())?;
+            truncate_tree_gradually(&entry.path())?;
         } else if kind.is_file() {
-            shrink(&entry.path())?;
+            truncate_gradually(&entry.path())?;
         }
     }
     Ok(())
 }
 
-fn shrink(path: &Path) -> io::Result<()> {
+fn truncate_gradually(path: &Path) -> io::Result<()> {
     let mut len_bytes = fs::metadata(path)?.len();
     if len_bytes <= FREED_BYTES_MAX {
         return Ok(());
@@ -148,11 +146,8 @@ fn physical_block_bytes(device: u64) -> Option<usize> {
 }
 
 /// Returns the result of a sync, except in the mutant that retries a failed one.
-fn retry_if_mutant(
-    synced: io::Result<()>,
-    again: impl FnOnce() -> io::Result<()>,
-) -> io::Result<()> {
-    if synced.is_err() && Mutant::FsyncErrorIgnored.is_on() {
+fn retry_if_mutant(synced: io::Result<()>, again: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    if synced.is_err() && Mutant::FsyncErrorIgnored.is_enabled() {
         drop(again());
         return Ok(());
     }

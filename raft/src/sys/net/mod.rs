@@ -10,15 +10,15 @@ use steadfast_codec::limits;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 
-pub use sim::SimNet;
+pub use sim::SimHostNetwork;
 
 pub mod sim;
 
 /// Where a node listens for its peers: `host:port`, resolved anew at each connect.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Address(pub String);
+pub struct PeerAddress(pub String);
 
-impl fmt::Display for Address {
+impl fmt::Display for PeerAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
@@ -27,35 +27,29 @@ impl fmt::Display for Address {
 /// A number that is used once. Nobody else can guess it before it is sent.
 pub type Nonce = [u8; 32];
 
-/// Connects to and accepts byte streams.
-pub trait Net: fmt::Debug + Send + Sync + 'static {
+pub trait PeerNetwork: fmt::Debug + Send + Sync + 'static {
     /// Draws a nonce for a handshake: from the system, or from the seed of a simulation.
     fn nonce(&self) -> io::Result<Nonce>;
     /// Returns the addresses that `address` resolves to, at least one: a name may have several.
-    fn resolve<'a>(&'a self, address: &'a Address) -> BoxFuture<'a, io::Result<Vec<Address>>>;
-    /// Connects to `address`.
-    fn connect<'a>(&'a self, address: &'a Address) -> BoxFuture<'a, io::Result<Stream>>;
+    fn resolve<'a>(&'a self, address: &'a PeerAddress) -> BoxFuture<'a, io::Result<Vec<PeerAddress>>>;
+    fn connect<'a>(&'a self, address: &'a PeerAddress) -> BoxFuture<'a, io::Result<PeerStream>>;
     /// Listens at `address`. Port 0 takes a free one.
-    fn listen<'a>(&'a self, address: &'a Address) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
+    fn listen<'a>(&'a self, address: &'a PeerAddress) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>>;
 }
 
-/// Accepts byte streams.
-pub trait Listener: fmt::Debug + Send {
+pub trait PeerListener: fmt::Debug + Send {
     /// Waits for the next stream. The second value is its origin, for messages.
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Stream, String)>>;
-    /// Returns the bound address.
-    fn address(&self) -> Address;
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(PeerStream, String)>>;
+    fn address(&self) -> PeerAddress;
 }
 
 /// The two directions of a connection. Dropping both closes it.
-pub struct Stream {
-    /// What the other end sends.
+pub struct PeerStream {
     pub reader: Box<dyn AsyncRead + Send + Unpin>,
-    /// What this end sends.
     pub writer: Box<dyn AsyncWrite + Send + Unpin>,
 }
 
-impl fmt::Debug for Stream {
+impl fmt::Debug for PeerStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Stream")
     }
@@ -66,65 +60,64 @@ impl fmt::Debug for Stream {
 /// Names are resolved anew before each connect, so a peer may move. Nagle's algorithm is off at both ends:
 /// frames are gathered before they are written, and must not wait for more.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct TcpNet;
+pub struct TcpNetwork;
 
 #[derive(Debug)]
-struct Tcp {
+struct TcpPeerListener {
     listener: TcpListener,
-    address: Address,
+    address: PeerAddress,
 }
 
-impl Net for TcpNet {
+impl PeerNetwork for TcpNetwork {
     fn nonce(&self) -> io::Result<Nonce> {
         let mut nonce = Nonce::default();
-        getrandom::fill(&mut nonce).map_err(|error| {
-            io::Error::other(format!("the system gives no randomness: {error}"))
-        })?;
+        getrandom::fill(&mut nonce)
+            .map_err(|error| io::Error::other(format!("the system gives no randomness: {error}")))?;
         Ok(nonce)
     }
 
-    fn resolve<'a>(&'a self, address: &'a Address) -> BoxFuture<'a, io::Result<Vec<Address>>> {
+    fn resolve<'a>(&'a self, address: &'a PeerAddress) -> BoxFuture<'a, io::Result<Vec<PeerAddress>>> {
         async {
             let found: BTreeSet<_> = lookup_host(address.0.as_str()).await?.collect();
             if found.is_empty() {
                 return Err(io::Error::other("the name has no address"));
             }
             let each = found.into_iter().take(limits::NODES_MAX);
-            Ok(each.map(|address| Address(address.to_string())).collect())
+            Ok(each.map(|address| PeerAddress(address.to_string())).collect())
         }
         .boxed()
     }
 
-    fn connect<'a>(&'a self, address: &'a Address) -> BoxFuture<'a, io::Result<Stream>> {
-        async { split(TcpStream::connect(address.0.as_str()).await?) }.boxed()
+    fn connect<'a>(&'a self, address: &'a PeerAddress) -> BoxFuture<'a, io::Result<PeerStream>> {
+        async { into_peer_stream(TcpStream::connect(address.0.as_str()).await?) }.boxed()
     }
 
-    fn listen<'a>(&'a self, address: &'a Address) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+    fn listen<'a>(&'a self, address: &'a PeerAddress) -> BoxFuture<'a, io::Result<Box<dyn PeerListener>>> {
         async {
             let listener = TcpListener::bind(address.0.as_str()).await?;
-            let address = Address(listener.local_addr()?.to_string());
-            Ok(Box::new(Tcp { listener, address }) as Box<dyn Listener>)
+            let address = PeerAddress(listener.local_addr()?.to_string());
+            Ok(Box::new(TcpPeerListener { listener, address }) as Box<dyn PeerListener>)
         }
         .boxed()
     }
 }
 
-impl Listener for Tcp {
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<(Stream, String)>> {
+impl PeerListener for TcpPeerListener {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<(PeerStream, String)>> {
         async {
             let (stream, from) = self.listener.accept().await?;
-            Ok((split(stream)?, from.to_string()))
+            Ok((into_peer_stream(stream)?, from.to_string()))
         }
         .boxed()
     }
 
-    fn address(&self) -> Address {
+    fn address(&self) -> PeerAddress {
         self.address.clone()
     }
 }
 
-fn split(stream: TcpStream) -> io::Result<Stream> {
+fn into_peer_stream(stream: TcpStream) -> io::Result<PeerStream> {
     stream.set_nodelay(true)?;
     let (reader, writer) = stream.into_split();
-    Ok(Stream { reader: Box::new(reader), writer: Box::new(writer) })
+    Ok(PeerStream { reader: Box::new(reader), writer: Box::new(writer) })
 }

@@ -10,23 +10,23 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 tokio::task_local! {
-    static FREEZER: Freezer;
+    static FREEZER: ProcessFreezer;
 }
 
-/// Pauses a process: all tasks that were spawned under [`Freezer::run`], and those that they spawn.
+/// Pauses a process: all tasks that were spawned under [`ProcessFreezer::run`], and those that they spawn.
 /// Clones control the same process.
 #[derive(Clone, Debug, Default)]
-pub struct Freezer(Arc<Mutex<State>>);
+pub struct ProcessFreezer(Arc<Mutex<ProcessFreezerState>>);
 
 #[derive(Debug, Default)]
-struct State {
+struct ProcessFreezerState {
     frozen: bool,
-    /// The tasks woken meanwhile, in order.
+    /// The tasks woken while frozen, in order.
     held: Vec<Waker>,
 }
 
-impl Freezer {
-    /// Returns the freezer of the task that calls, if it has one.
+impl ProcessFreezer {
+    /// Returns the current task's freezer, if it has one.
     pub(super) fn current() -> Option<Self> {
         FREEZER.try_with(Self::clone).ok()
     }
@@ -35,42 +35,43 @@ impl Freezer {
     pub async fn run<F: Future>(self, future: F) -> F::Output {
         let freezer = self.clone();
         let mut future = pin!(future);
-        let running = std::future::poll_fn(move |cx| {
-            if freezer.holds(cx) { Poll::Pending } else { future.as_mut().poll(cx) }
-        });
+        let running =
+            std::future::poll_fn(
+                move |cx| {
+                    if freezer.park_if_frozen(cx) { Poll::Pending } else { future.as_mut().poll(cx) }
+                },
+            );
         FREEZER.scope(self, running).await
     }
 
     /// Stops the process, between two polls of its tasks.
     pub fn freeze(&self) {
-        self.state().frozen = true;
+        self.lock_state().frozen = true;
     }
 
-    /// Resumes the process.
     pub fn thaw(&self) {
         let held = {
-            let mut state = self.state();
+            let mut state = self.lock_state();
             state.frozen = false;
             std::mem::take(&mut state.held)
         };
         held.into_iter().for_each(Waker::wake);
     }
 
-    /// Returns whether the process is stopped.
     pub fn is_frozen(&self) -> bool {
-        self.state().frozen
+        self.lock_state().frozen
     }
 
-    /// Returns whether a task must not go on. It is then woken by the thaw.
-    fn holds(&self, cx: &Context<'_>) -> bool {
-        let mut state = self.state();
+    /// Returns whether the task was parked. Thawing wakes it.
+    fn park_if_frozen(&self, cx: &Context<'_>) -> bool {
+        let mut state = self.lock_state();
         if state.frozen && !state.held.iter().any(|held| held.will_wake(cx.waker())) {
             state.held.push(cx.waker().clone());
         }
         state.frozen
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, ProcessFreezerState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

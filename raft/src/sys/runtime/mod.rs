@@ -3,7 +3,7 @@
 //! A runtime has three sources of randomness, and a seed controls all of them:
 //!
 //! 1. *Random numbers.* openraft's election timeouts and all our own come from the task's generator
-//!    ([`random`]). Each task that is spawned gets a seed of its own, derived from its parent's, so
+//!    ([`task_rng`]). Each task that is spawned gets a seed of its own, derived from its parent's, so
 //!    whatever spawns tasks must itself run under [`with_seed`] or have been spawned by [`spawn`].
 //! 2. *Wake-up order.* tokio's watch channels spread their waiters at random. [`watch`] wakes
 //!    them in the order in which they began to wait, for us and for openraft alike.
@@ -27,21 +27,21 @@ pub mod freezer;
 mod threads;
 pub mod watch;
 
-use self::freezer::Freezer;
-pub use self::threads::{StopOnDrop, Threads};
+use self::freezer::ProcessFreezer;
+pub use self::threads::{RuntimeThreads, RuntimeThreadsGuard};
 
 /// tokio, with numbers drawn from the seeds of tasks.
-type Seeded = DeterministicRng<TokioRuntime>;
+type SeededTokio = DeterministicRng<TokioRuntime>;
 
 /// The runtime that shards run on: tokio's, with seeded randomness.
-pub struct Runtime(Seeded);
+pub struct SeededRuntime(SeededTokio);
 
 /// A task spawned by [`spawn`]. Dropping it detaches the task; `abort` ends it.
 pub type Task<T> = tokio::task::JoinHandle<T>;
 
 /// Runs `future` with the randomness of `seed`.
 pub fn with_seed<F: Future>(seed: u64, future: F) -> impl Future<Output = F::Output> {
-    Seeded::scope(seed, future)
+    SeededTokio::scope(seed, future)
 }
 
 /// Spawns a task that has a seed of its own, derived from its parent's.
@@ -54,12 +54,12 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    <Runtime as AsyncRuntime>::spawn(future)
+    <SeededRuntime as AsyncRuntime>::spawn(future)
 }
 
 /// Removes finished tasks from the list. Returns the message if one panicked, since its work is no longer
 /// being done.
-pub fn reap(tasks: &mut Vec<Task<()>>) -> Option<String> {
+pub(crate) fn reap_finished_tasks(tasks: &mut Vec<Task<()>>) -> Option<String> {
     let mut panicked = None;
     tasks.retain_mut(|task| match task.now_or_never() {
         None => true,
@@ -72,78 +72,74 @@ pub fn reap(tasks: &mut Vec<Task<()>>) -> Option<String> {
     panicked
 }
 
-/// Returns the generator of the task that calls.
-///
-/// # Panics
-///
-/// Outside of a task that has a seed.
-pub fn random() -> impl rand::Rng {
-    Seeded::thread_rng()
+/// Returns the current task's generator.  # Panics  Outside of a task that has a seed.
+pub(crate) fn task_rng() -> impl rand::Rng {
+    SeededTokio::thread_rng()
 }
 
-impl fmt::Debug for Runtime {
+impl fmt::Debug for SeededRuntime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Runtime").field(&self.0).finish()
     }
 }
 
-/// Like [`Seeded`], except for the watch channels and [`Freezer`] support.
-impl AsyncRuntime for Runtime {
-    type JoinError = <Seeded as AsyncRuntime>::JoinError;
+/// Like [`SeededTokio`], except for the watch channels and [`ProcessFreezer`] support.
+impl AsyncRuntime for SeededRuntime {
+    type JoinError = <SeededTokio as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = Task<T>;
-    type Sleep = <Seeded as AsyncRuntime>::Sleep;
-    type Instant = <Seeded as AsyncRuntime>::Instant;
-    type TimeoutError = <Seeded as AsyncRuntime>::TimeoutError;
-    type Timeout<R, F: Future<Output = R> + OptionalSend> = <Seeded as AsyncRuntime>::Timeout<R, F>;
-    type ThreadLocalRng = <Seeded as AsyncRuntime>::ThreadLocalRng;
-    type Mpsc = <Seeded as AsyncRuntime>::Mpsc;
-    type Watch = watch::InOrder;
-    type Oneshot = <Seeded as AsyncRuntime>::Oneshot;
-    type Mutex<T: OptionalSend + 'static> = <Seeded as AsyncRuntime>::Mutex<T>;
+    type Sleep = <SeededTokio as AsyncRuntime>::Sleep;
+    type Instant = <SeededTokio as AsyncRuntime>::Instant;
+    type TimeoutError = <SeededTokio as AsyncRuntime>::TimeoutError;
+    type Timeout<R, F: Future<Output = R> + OptionalSend> = <SeededTokio as AsyncRuntime>::Timeout<R, F>;
+    type ThreadLocalRng = <SeededTokio as AsyncRuntime>::ThreadLocalRng;
+    type Mpsc = <SeededTokio as AsyncRuntime>::Mpsc;
+    type Watch = watch::FifoWatch;
+    type Oneshot = <SeededTokio as AsyncRuntime>::Oneshot;
+    type Mutex<T: OptionalSend + 'static> = <SeededTokio as AsyncRuntime>::Mutex<T>;
 
     fn spawn<F>(future: F) -> Task<F::Output>
     where
         F: Future + OptionalSend + 'static,
         F::Output: OptionalSend + 'static,
     {
-        match Freezer::current() {
-            Some(freezer) => Seeded::spawn(freezer.run(future)),
-            None => Seeded::spawn(future),
+        match ProcessFreezer::current() {
+            Some(freezer) => SeededTokio::spawn(freezer.run(future)),
+            None => SeededTokio::spawn(future),
         }
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        Seeded::sleep(duration)
+        SeededTokio::sleep(duration)
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        Seeded::sleep_until(deadline)
+        SeededTokio::sleep_until(deadline)
     }
 
     fn timeout<R, F>(duration: Duration, future: F) -> Self::Timeout<R, F>
     where
         F: Future<Output = R> + OptionalSend,
     {
-        Seeded::timeout(duration, future)
+        SeededTokio::timeout(duration, future)
     }
 
     fn timeout_at<R, F>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F>
     where
         F: Future<Output = R> + OptionalSend,
     {
-        Seeded::timeout_at(deadline, future)
+        SeededTokio::timeout_at(deadline, future)
     }
 
     fn is_panic(error: &Self::JoinError) -> bool {
-        Seeded::is_panic(error)
+        SeededTokio::is_panic(error)
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
-        Seeded::thread_rng()
+        SeededTokio::thread_rng()
     }
 
     fn new(threads: usize) -> Self {
-        Self(Seeded::new(threads))
+        Self(SeededTokio::new(threads))
     }
 
     fn block_on<F, T>(&mut self, future: F) -> T
@@ -158,7 +154,7 @@ impl AsyncRuntime for Runtime {
         F: FnOnce() -> T + Send + 'static,
         T: Send + 'static,
     {
-        Seeded::spawn_blocking(work)
+        SeededTokio::spawn_blocking(work)
     }
 }
 
@@ -173,12 +169,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn openraft_finds_all_that_it_expects_of_a_runtime() {
-        Suite::test_all_on(&mut Runtime::new(1));
+    fn runtime_passes_the_openraft_runtime_suite() {
+        Suite::test_all_on(&mut SeededRuntime::new(1));
     }
 
     /// Has eight receivers wait, does something to their channel, and returns who woke, in order.
-    async fn woken_by(act: impl FnOnce(watch::Sender<u32>)) -> Vec<u64> {
+    async fn wake_order_after(act: impl FnOnce(watch::FifoWatchSender<u32>)) -> Vec<u64> {
         let (sender, receiver) = watch::channel(0);
         let order = Arc::new(Mutex::new(Vec::new()));
         let waiting: Vec<_> = (0..8)
@@ -200,16 +196,16 @@ mod tests {
 
     /// tokio's own channel passes about once in thousands.
     #[tokio::test(start_paused = true)]
-    async fn waiters_wake_in_the_order_in_which_they_came() {
+    async fn watch_waiters_wake_in_fifo_order() {
         let in_order: Vec<u64> = (0..8).collect();
-        let changed = with_seed(1, woken_by(|sender| sender.send_modify(|value| *value = 1))).await;
+        let changed = with_seed(1, wake_order_after(|sender| sender.send_modify(|value| *value = 1))).await;
         assert_eq!(changed, in_order);
-        let closed = with_seed(1, woken_by(drop)).await;
+        let closed = with_seed(1, wake_order_after(drop)).await;
         assert_eq!(closed, in_order);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_channel_closes_after_its_last_value() {
+    async fn watch_channel_closes_after_its_last_value_is_seen() {
         let (sender, mut receiver) = watch::channel(0);
         sender.send_modify(|value| *value = 1);
         drop(sender);
@@ -221,10 +217,9 @@ mod tests {
     }
 
     #[test]
-    fn each_receiver_counts_for_itself_what_it_has_seen() {
+    fn each_watch_receiver_tracks_its_own_seen_version() {
         let (sender, mut early) = watch::channel(0);
-        let changed =
-            |receiver: &mut watch::Receiver<u32>| receiver.changed().now_or_never().is_some();
+        let changed = |receiver: &mut watch::FifoWatchReceiver<u32>| receiver.changed().now_or_never().is_some();
         sender.send_modify(|value| *value = 1);
         let (mut clone, mut late) = (early.clone(), sender.subscribe());
         assert!(changed(&mut early) && !changed(&mut early), "a change is told once");
@@ -238,7 +233,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_clone_keeps_a_channel_open() {
+    async fn cloned_sender_keeps_a_watch_channel_open() {
         let (sender, mut receiver) = watch::channel(0);
         let clone = sender.clone();
         drop(sender);
@@ -249,17 +244,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_frozen_process_stands_still_and_then_is_late() {
-        with_seed(1, freeze_a_counter()).await;
+    async fn frozen_process_makes_no_progress_until_thawed() {
+        with_seed(1, run_frozen_counter()).await;
     }
 
-    async fn freeze_a_counter() {
-        let freezer = Freezer::default();
+    async fn run_frozen_counter() {
+        let freezer = ProcessFreezer::default();
         let count = Arc::new(Mutex::new(0));
         let counting = Arc::clone(&count);
         let process = async move {
             // What it spawns is part of it, and what openraft spawns too.
-            let counter = <Runtime as AsyncRuntime>::spawn(async move {
+            let counter = <SeededRuntime as AsyncRuntime>::spawn(async move {
                 loop {
                     tokio::time::sleep(Duration::from_secs(1)).await;
                     *counting.lock().unwrap() += 1;

@@ -1,4 +1,4 @@
-//! The threads of a node: each has a single-threaded runtime, and a task stays where it was spawned (decision 47).
+//! The threads of a node: each has a single-threaded runtime, and a task stays where it was spawned (decision 8).
 //!
 //! ```text
 //!   main      listeners, peers, rounds of reads, shard 0, 2, 4     connections 0, 2, 4, ...
@@ -28,20 +28,20 @@ const STACK_BYTES: usize = 8 << 20;
 
 /// Where tasks run. Cheap to clone. The default is the caller's runtime alone, as simulations need.
 #[derive(Clone, Debug, Default)]
-pub struct Threads {
-    /// Empty where there is only one.
+pub struct RuntimeThreads {
+    /// Empty if single-threaded.
     runtimes: Arc<[Handle]>,
     connections: Arc<AtomicUsize>,
 }
 
 /// On drop, stops all threads but the main one, and their tasks with them.
 #[derive(Debug, Default)]
-pub struct StopOnDrop {
+pub struct RuntimeThreadsGuard {
     stops: Vec<oneshot::Sender<()>>,
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Drop for StopOnDrop {
+impl Drop for RuntimeThreadsGuard {
     fn drop(&mut self) {
         self.stops.clear();
         // A panic was printed where it happened.
@@ -49,14 +49,10 @@ impl Drop for StopOnDrop {
     }
 }
 
-impl Threads {
+impl RuntimeThreads {
     /// Starts threads until there are `count`, including `main`. At shutdown, blocking work gets `grace` to finish.
-    pub fn start(
-        main: &Handle,
-        count: NonZeroUsize,
-        grace: Duration,
-    ) -> io::Result<(Self, StopOnDrop)> {
-        let (mut runtimes, mut others) = (vec![main.clone()], StopOnDrop::default());
+    pub fn start(main: &Handle, count: NonZeroUsize, grace: Duration) -> io::Result<(Self, RuntimeThreadsGuard)> {
+        let (mut runtimes, mut others) = (vec![main.clone()], RuntimeThreadsGuard::default());
         if count == NonZeroUsize::MIN {
             return Ok((Self::default(), others));
         }
@@ -76,18 +72,14 @@ impl Threads {
     }
 
     /// Spawns a task on thread `number`, modulo the thread count; the main thread is 0.
-    pub fn spawn_on(
-        &self,
-        number: usize,
-        future: impl Future<Output = ()> + Send + 'static,
-    ) -> Task<()> {
-        let _entered = self.runtime(number).map(Handle::enter);
+    pub(crate) fn spawn_on(&self, number: usize, future: impl Future<Output = ()> + Send + 'static) -> Task<()> {
+        let _entered = self.runtime_handle(number).map(Handle::enter);
         spawn(future)
     }
 
     /// Awaits `future` here, while the tasks that it spawns go to the thread of this `number`.
-    pub async fn spawning_on<F: Future>(&self, number: usize, future: F) -> F::Output {
-        let (runtime, mut future) = (self.runtime(number), pin!(future));
+    pub(crate) async fn with_spawn_thread<F: Future>(&self, number: usize, future: F) -> F::Output {
+        let (runtime, mut future) = (self.runtime_handle(number), pin!(future));
         poll_fn(|context| {
             let _entered = runtime.map(Handle::enter);
             future.as_mut().poll(context)
@@ -96,11 +88,11 @@ impl Threads {
     }
 
     /// Serves a connection on the next thread, round-robin. If it cannot be moved there, it is closed.
-    pub fn serve<F>(&self, stream: TcpStream, serve: impl FnOnce(TcpStream) -> F) -> io::Result<()>
+    pub fn spawn_connection<F>(&self, stream: TcpStream, serve: impl FnOnce(TcpStream) -> F) -> io::Result<()>
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let runtime = self.runtime(self.connections.fetch_add(1, Ordering::Relaxed));
+        let runtime = self.runtime_handle(self.connections.fetch_add(1, Ordering::Relaxed));
         let _entered = runtime.map(Handle::enter);
         // Otherwise the accepting thread would get each request's event and have to wake the other.
         let stream = match runtime {
@@ -111,7 +103,7 @@ impl Threads {
         Ok(())
     }
 
-    fn runtime(&self, number: usize) -> Option<&Handle> {
+    fn runtime_handle(&self, number: usize) -> Option<&Handle> {
         self.runtimes.get(number.checked_rem(self.runtimes.len())?)
     }
 }
@@ -126,29 +118,27 @@ mod tests {
     use super::*;
     use crate::sys::runtime::with_seed;
 
-    fn threads(count: usize) -> (Threads, StopOnDrop) {
-        Threads::start(&Handle::current(), NonZeroUsize::new(count).unwrap(), Duration::ZERO)
-            .unwrap()
+    fn start_threads(count: usize) -> (RuntimeThreads, RuntimeThreadsGuard) {
+        RuntimeThreads::start(&Handle::current(), NonZeroUsize::new(count).unwrap(), Duration::ZERO).unwrap()
     }
 
-    async fn thread_of(threads: &Threads, number: usize) -> ThreadId {
+    async fn thread_id_of(threads: &RuntimeThreads, number: usize) -> ThreadId {
         let spawning = async { spawn(async { thread::current().id() }).await.unwrap() };
-        with_seed(1, threads.spawning_on(number, spawning)).await
+        with_seed(1, threads.with_spawn_thread(number, spawning)).await
     }
 
     #[tokio::test]
-    async fn tasks_go_to_the_thread_of_their_number() {
-        let ((one, _), (two, _stop), main) = (threads(1), threads(2), thread::current().id());
-        assert_eq!([thread_of(&one, 0).await, thread_of(&one, 1).await], [main; 2]);
-        assert_eq!([thread_of(&two, 0).await, thread_of(&two, 2).await], [main; 2]);
-        assert_ne!(thread_of(&two, 1).await, main);
-        assert_eq!(thread_of(&two, 1).await, thread_of(&two, 3).await);
+    async fn spawn_on_runs_tasks_on_the_numbered_thread() {
+        let ((one, _), (two, _stop), main) = (start_threads(1), start_threads(2), thread::current().id());
+        assert_eq!([thread_id_of(&one, 0).await, thread_id_of(&one, 1).await], [main; 2]);
+        assert_eq!([thread_id_of(&two, 0).await, thread_id_of(&two, 2).await], [main; 2]);
+        assert_ne!(thread_id_of(&two, 1).await, main);
+        assert_eq!(thread_id_of(&two, 1).await, thread_id_of(&two, 3).await);
     }
 
     #[tokio::test]
-    async fn connections_are_served_by_the_threads_in_turn() {
-        let ((threads, _stop), listener) =
-            (threads(3), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    async fn connections_are_spread_over_threads_round_robin() {
+        let ((threads, _stop), listener) = (start_threads(3), TcpListener::bind("127.0.0.1:0").await.unwrap());
         let mut names = Vec::new();
         for _ in 0..4 {
             let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
@@ -157,7 +147,7 @@ mod tests {
                 let name = thread::current().name().unwrap().to_owned();
                 stream.write_all(name.as_bytes()).await.unwrap();
             };
-            with_seed(1, async { threads.serve(stream, tell_name).unwrap() }).await;
+            with_seed(1, async { threads.spawn_connection(stream, tell_name).unwrap() }).await;
             let mut name = String::new();
             client.read_to_string(&mut name).await.unwrap();
             names.push(name);

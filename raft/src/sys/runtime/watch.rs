@@ -1,7 +1,7 @@
 //! Watch channels that wake their waiters in FIFO order.
 //!
 //! tokio's channel spreads waiters over eight randomly chosen lists to reduce lock contention. Our channels have few
-//! waiters, and simulations must be reproducible (decision 16). Also, openraft sets a dozen such values per entry, so
+//! waiters, and simulations must be reproducible (decision 6). Also, openraft sets a dozen such values per entry, so
 //! a channel is one small allocation: with many shards, each cache line that it spans is a miss.
 //!
 //! Senders change the value and its version, then wake; receivers register first and then check the version. So no
@@ -16,25 +16,24 @@ use openraft_rt::{OptionalSend, OptionalSync};
 use tokio::sync::Notify;
 
 /// A borrowed value. Keep the borrow short: it blocks senders.
-pub type Ref<'a, T> = RwLockReadGuard<'a, T>;
+pub type WatchValueRef<'a, T> = RwLockReadGuard<'a, T>;
 
-/// openraft's interface to these channels.
 #[derive(Clone, Copy, Debug)]
-pub struct InOrder;
+pub struct FifoWatch;
 
 /// The end that sets the value. Clones share it; the channel closes with the last.
 #[derive(Debug)]
-pub struct Sender<T>(Arc<Shared<T>>);
+pub struct FifoWatchSender<T>(Arc<FifoWatchShared<T>>);
 
 /// The end that reads the value and waits for it to change. Each clone tracks what it has seen.
-pub struct Receiver<T> {
-    shared: Arc<Shared<T>>,
+pub struct FifoWatchReceiver<T> {
+    shared: Arc<FifoWatchShared<T>>,
     /// The version that was seen last.
     seen: u64,
 }
 
 #[derive(Debug)]
-struct Shared<T> {
+struct FifoWatchShared<T> {
     value: RwLock<T>,
     /// Grows with each change, under the lock of the value: whoever holds the value knows its version.
     version: AtomicU64,
@@ -43,8 +42,8 @@ struct Shared<T> {
     waiters: Notify,
 }
 
-impl<T> Shared<T> {
-    fn borrow(&self) -> Ref<'_, T> {
+impl<T> FifoWatchShared<T> {
+    fn borrow(&self) -> WatchValueRef<'_, T> {
         self.value.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -53,17 +52,16 @@ impl<T> Shared<T> {
     }
 }
 
-/// Returns a channel that holds `value`.
-pub fn channel<T>(value: T) -> (Sender<T>, Receiver<T>) {
-    let sender = Sender::new(value);
+pub(crate) fn channel<T>(value: T) -> (FifoWatchSender<T>, FifoWatchReceiver<T>) {
+    let sender = FifoWatchSender::new(value);
     let receiver = sender.subscribe();
     (sender, receiver)
 }
 
-impl<T> Sender<T> {
-    /// Returns a channel that nobody receives from yet.
-    pub fn new(value: T) -> Self {
-        Self(Arc::new(Shared {
+impl<T> FifoWatchSender<T> {
+    /// Creates a channel with no receivers.
+    pub(crate) fn new(value: T) -> Self {
+        Self(Arc::new(FifoWatchShared {
             value: RwLock::new(value),
             version: 0.into(),
             senders: 1.into(),
@@ -73,12 +71,11 @@ impl<T> Sender<T> {
     }
 
     /// Returns a receiver that has seen the present value.
-    pub fn subscribe(&self) -> Receiver<T> {
-        Receiver::new(&self.0, self.0.version())
+    pub fn subscribe(&self) -> FifoWatchReceiver<T> {
+        FifoWatchReceiver::new(&self.0, self.0.version())
     }
 
-    /// Borrows the value.
-    pub fn borrow(&self) -> Ref<'_, T> {
+    pub fn borrow(&self) -> WatchValueRef<'_, T> {
         self.0.borrow()
     }
 
@@ -88,16 +85,15 @@ impl<T> Sender<T> {
         value
     }
 
-    /// Changes the value in place.
-    pub fn send_modify(&self, modify: impl FnOnce(&mut T)) {
+    pub(crate) fn send_modify(&self, modify: impl FnOnce(&mut T)) {
         self.send_if_modified(|value| {
             modify(value);
             true
         });
     }
 
-    /// Changes the value in place, and tells the receivers if `modify` says that it did.
-    pub fn send_if_modified(&self, modify: impl FnOnce(&mut T) -> bool) -> bool {
+    /// Modifies the value in place, and notifies receivers if `modify` returns true.
+    pub(crate) fn send_if_modified(&self, modify: impl FnOnce(&mut T) -> bool) -> bool {
         let mut value = self.0.value.write().unwrap_or_else(PoisonError::into_inner);
         let modified = modify(&mut value);
         if modified {
@@ -109,19 +105,18 @@ impl<T> Sender<T> {
     }
 }
 
-impl<T> Receiver<T> {
-    fn new(shared: &Arc<Shared<T>>, seen: u64) -> Self {
+impl<T> FifoWatchReceiver<T> {
+    fn new(shared: &Arc<FifoWatchShared<T>>, seen: u64) -> Self {
         shared.receivers.fetch_add(1, Ordering::SeqCst);
         Self { shared: Arc::clone(shared), seen }
     }
 
-    /// Borrows the value.
-    pub fn borrow(&self) -> Ref<'_, T> {
+    pub(crate) fn borrow(&self) -> WatchValueRef<'_, T> {
         self.shared.borrow()
     }
 
     /// Returns the value and counts it as seen.
-    pub fn borrow_and_update(&mut self) -> Ref<'_, T> {
+    pub(crate) fn borrow_and_update(&mut self) -> WatchValueRef<'_, T> {
         let value = self.shared.borrow();
         self.seen = self.shared.version();
         value
@@ -132,7 +127,7 @@ impl<T> Receiver<T> {
     /// # Errors
     ///
     /// If the channel is closed and its last value was seen.
-    pub async fn changed(&mut self) -> Result<(), RecvError> {
+    pub(crate) async fn changed(&mut self) -> Result<(), RecvError> {
         loop {
             let woken = self.shared.waiters.notified();
             // In this order: a value may be set right before the channel closes.
@@ -158,7 +153,7 @@ impl<T> Receiver<T> {
         T: Clone,
     {
         loop {
-            if let Some(value) = self.seen_if(&mut wanted) {
+            if let Some(value) = self.mark_seen_and_get_if(&mut wanted) {
                 return Ok(value);
             }
             self.changed().await?;
@@ -166,22 +161,22 @@ impl<T> Receiver<T> {
     }
 }
 
-impl<T: Clone> Receiver<T> {
+impl<T: Clone> FifoWatchReceiver<T> {
     /// Counts the value as seen and returns it, if it is `wanted`.
-    fn seen_if(&mut self, wanted: impl FnOnce(&T) -> bool) -> Option<T> {
+    fn mark_seen_and_get_if(&mut self, wanted: impl FnOnce(&T) -> bool) -> Option<T> {
         let value = self.borrow_and_update();
         wanted(&value).then(|| value.clone())
     }
 }
 
-impl<T> Clone for Sender<T> {
+impl<T> Clone for FifoWatchSender<T> {
     fn clone(&self) -> Self {
         self.0.senders.fetch_add(1, Ordering::SeqCst);
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<T> Drop for Sender<T> {
+impl<T> Drop for FifoWatchSender<T> {
     fn drop(&mut self) {
         if self.0.senders.fetch_sub(1, Ordering::SeqCst) == 1 {
             self.0.waiters.notify_waiters();
@@ -189,41 +184,41 @@ impl<T> Drop for Sender<T> {
     }
 }
 
-impl<T: Default> Default for Sender<T> {
+impl<T: Default> Default for FifoWatchSender<T> {
     fn default() -> Self {
         Self::new(T::default())
     }
 }
 
-impl<T> Clone for Receiver<T> {
+impl<T> Clone for FifoWatchReceiver<T> {
     fn clone(&self) -> Self {
         Self::new(&self.shared, self.seen)
     }
 }
 
-impl<T> Drop for Receiver<T> {
+impl<T> Drop for FifoWatchReceiver<T> {
     fn drop(&mut self) {
         self.shared.receivers.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
-impl<T: fmt::Debug> fmt::Debug for Receiver<T> {
+impl<T: fmt::Debug> fmt::Debug for FifoWatchReceiver<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Receiver").field("value", &self.shared.value).finish_non_exhaustive()
     }
 }
 
-impl Watch for InOrder {
-    type Sender<T: OptionalSend + OptionalSync> = Sender<T>;
-    type Receiver<T: OptionalSend + OptionalSync> = Receiver<T>;
-    type Ref<'a, T: OptionalSend + 'a> = Ref<'a, T>;
+impl Watch for FifoWatch {
+    type Sender<T: OptionalSend + OptionalSync> = FifoWatchSender<T>;
+    type Receiver<T: OptionalSend + OptionalSync> = FifoWatchReceiver<T>;
+    type Ref<'a, T: OptionalSend + 'a> = WatchValueRef<'a, T>;
 
-    fn channel<T: OptionalSend + OptionalSync>(value: T) -> (Sender<T>, Receiver<T>) {
+    fn channel<T: OptionalSend + OptionalSync>(value: T) -> (FifoWatchSender<T>, FifoWatchReceiver<T>) {
         channel(value)
     }
 }
 
-impl<T: OptionalSend + OptionalSync> WatchSender<InOrder, T> for Sender<T> {
+impl<T: OptionalSend + OptionalSync> WatchSender<FifoWatch, T> for FifoWatchSender<T> {
     fn send(&self, value: T) -> Result<(), SendError<T>> {
         if self.0.receivers.load(Ordering::SeqCst) == 0 {
             return Err(SendError(value));
@@ -236,25 +231,25 @@ impl<T: OptionalSend + OptionalSync> WatchSender<InOrder, T> for Sender<T> {
         self.send_if_modified(modify)
     }
 
-    fn borrow_watched(&self) -> Ref<'_, T> {
+    fn borrow_watched(&self) -> WatchValueRef<'_, T> {
         self.borrow()
     }
 
-    fn subscribe(&self) -> Receiver<T> {
+    fn subscribe(&self) -> FifoWatchReceiver<T> {
         self.subscribe()
     }
 }
 
-impl<T: OptionalSend + OptionalSync> WatchReceiver<InOrder, T> for Receiver<T> {
+impl<T: OptionalSend + OptionalSync> WatchReceiver<FifoWatch, T> for FifoWatchReceiver<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
         self.changed().await
     }
 
-    fn borrow_watched(&self) -> Ref<'_, T> {
+    fn borrow_watched(&self) -> WatchValueRef<'_, T> {
         self.borrow()
     }
 
-    fn borrow_and_update(&mut self) -> Ref<'_, T> {
+    fn borrow_and_update(&mut self) -> WatchValueRef<'_, T> {
         self.borrow_and_update()
     }
 }

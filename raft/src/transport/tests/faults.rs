@@ -2,63 +2,70 @@
 //!
 //! Nodes that changed their address.
 
-use steadfast_codec::types::Boot;
+use steadfast_codec::types::BootNumber;
 
 use super::*;
-use crate::transport::exchange::{self, SeenAddress};
+use crate::transport::exchange::{self, GossipedAddress};
 
-fn refusal(code: Code) -> Refusal {
-    Refusal::new(code, "for the test")
+fn test_refusal(code: ConnectionRefusalCode) -> ConnectionRefusal {
+    ConnectionRefusal::new(code, "for the test")
 }
 
 /// Sends `bytes` to a node as a first message, and returns the stream.
-async fn dial(fabric: &Fabric, to: u32, bytes: &[u8]) -> Stream {
-    let mut stream = fabric.host("stranger").connect(&address(to)).await.unwrap();
+async fn dial_and_send(fabric: &SimNetwork, to: u32, bytes: &[u8]) -> PeerStream {
+    let mut stream = fabric.host_network("stranger").connect(&node_address(to)).await.unwrap();
     stream.writer.write_all(bytes).await.unwrap();
     stream
 }
 
 /// Goes through the handshake with node 2, under its token, and returns the stream or the refusal.
-async fn shake(fabric: &Fabric, spec: &Spec, to: u32) -> Result<Stream, Refusal> {
-    let net = fabric.host("stranger");
-    let mut stream = net.connect(&address(2)).await.unwrap();
-    let (purpose, to) = (Purpose::Requests, Some(NodeId(to)));
-    let hello = Hello { purpose, to, presented: spec.presented() };
-    match handshake::dial(&net, &spec.token, &mut stream, hello).await {
+async fn run_handshake(
+    fabric: &SimNetwork,
+    spec: &TestTransportSpec,
+    to: u32,
+) -> Result<PeerStream, ConnectionRefusal> {
+    let net = fabric.host_network("stranger");
+    let mut stream = net.connect(&node_address(2)).await.unwrap();
+    let (purpose, to) = (ConnectionPurpose::Requests, Some(NodeId(to)));
+    let hello = HandshakeHello { purpose, to, info: spec.handshake_info() };
+    match handshake::handshake_as_dialler(&net, &spec.token, &mut stream, hello).await {
         Ok(_theirs) => Ok(stream),
-        Err(End::Told(refusal, _)) => Err(refusal),
+        Err(DisconnectReason::ClosedByPeer(refusal, _)) => Err(refusal),
         Err(end) => panic!("{end}"),
     }
 }
 
 /// Sends a hello to node 2 and returns the code of its refusal.
-async fn refused(fabric: &Fabric, spec: &Spec, to: u32) -> Option<Code> {
-    shake(fabric, spec, to).await.err().map(|refusal| refusal.code)
+async fn refusal_code_for(fabric: &SimNetwork, spec: &TestTransportSpec, to: u32) -> Option<ConnectionRefusalCode> {
+    run_handshake(fabric, spec, to).await.err().map(|refusal| refusal.code)
 }
 
-async fn code_of_answer(stream: &mut Stream) -> Code {
-    match hello::receive(&mut stream.reader).await.unwrap() {
-        Message::Refusal(refusing) => refusing.refusal.code,
-        Message::Hello(_) | Message::Challenge(_) | Message::Proof { .. } | Message::Seal(_) => {
+async fn read_refusal_code(stream: &mut PeerStream) -> ConnectionRefusalCode {
+    match hello::receive_message(&mut stream.reader).await.unwrap() {
+        HandshakeMessage::Refusal(refusing) => refusing.refusal.code,
+        HandshakeMessage::Hello(_)
+        | HandshakeMessage::Challenge(_)
+        | HandshakeMessage::Proof { .. }
+        | HandshakeMessage::Seal(_) => {
             panic!("no refusal")
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn callers_that_do_not_belong_are_told_why() {
+async fn callers_from_outside_the_cluster_are_refused_with_a_reason() {
     with_seed(21, async {
-        let fabric = Fabric::new(21);
-        let [a, _b] = pair(&fabric).await;
-        let (one, spec) = (Spec::node(1), Spec::node);
-        assert_eq!(refused(&fabric, &one, 2).await, None);
-        assert_eq!(refused(&fabric, &one, 3).await, Some(Code::WrongNode));
-        assert_eq!(refused(&fabric, &spec(7), 2).await, Some(Code::Stranger));
-        assert_eq!(refused(&fabric, &spec(2), 2).await, Some(Code::Stranger));
-        let other = Spec { cluster: 8, ..spec(1) };
-        assert_eq!(refused(&fabric, &other, 2).await, Some(Code::WrongCluster));
-        let none = Spec { cluster: 0, ..spec(1) };
-        assert_eq!(refused(&fabric, &none, 2).await, Some(Code::WrongCluster));
+        let fabric = SimNetwork::new(21);
+        let [a, _b] = start_node_pair(&fabric).await;
+        let (one, spec) = (TestTransportSpec::for_node(1), TestTransportSpec::for_node);
+        assert_eq!(refusal_code_for(&fabric, &one, 2).await, None);
+        assert_eq!(refusal_code_for(&fabric, &one, 3).await, Some(ConnectionRefusalCode::WrongNode));
+        assert_eq!(refusal_code_for(&fabric, &spec(7), 2).await, Some(ConnectionRefusalCode::Stranger));
+        assert_eq!(refusal_code_for(&fabric, &spec(2), 2).await, Some(ConnectionRefusalCode::Stranger));
+        let other = TestTransportSpec { cluster: 8, ..spec(1) };
+        assert_eq!(refusal_code_for(&fabric, &other, 2).await, Some(ConnectionRefusalCode::WrongCluster));
+        let none = TestTransportSpec { cluster: 0, ..spec(1) };
+        assert_eq!(refusal_code_for(&fabric, &none, 2).await, Some(ConnectionRefusalCode::WrongCluster));
         a.wait_connected(2, true).await;
     })
     .await;
@@ -67,15 +74,15 @@ async fn callers_that_do_not_belong_are_told_why() {
 #[tokio::test(start_paused = true)]
 async fn both_ends_report_a_node_with_the_address_of_another() {
     with_seed(34, async {
-        let fabric = Fabric::new(34);
-        let twin = Spec { announces: Some(address(1)), ..Spec::node(2) };
-        let [a, b] = nodes(&fabric, [Spec::node(1), twin]).await;
+        let fabric = SimNetwork::new(34);
+        let twin = TestTransportSpec { announces: Some(node_address(1)), ..TestTransportSpec::for_node(2) };
+        let [a, b] = start_nodes(&fabric, [TestTransportSpec::for_node(1), twin]).await;
         sleep(Duration::from_secs(10)).await;
         let text = "n1 and n2 both advertise the address h1:1; ";
         for (node, other) in [(&a, 2), (&b, 1)] {
             assert!(!node.is_connected(other));
-            let unreachable = node.transport.peer(NodeId(other)).unwrap().unreachable().unwrap();
-            assert!(unreachable.why.contains(&address(other).0), "{unreachable:?}");
+            let unreachable = node.transport.peer(NodeId(other)).unwrap().unreachable_reason().unwrap();
+            assert!(unreachable.why.contains(&node_address(other).0), "{unreachable:?}");
             assert!(unreachable.why.contains(text), "{unreachable:?}");
             assert!(8_000 < unreachable.for_ms, "{unreachable:?}");
         }
@@ -84,15 +91,15 @@ async fn both_ends_report_a_node_with_the_address_of_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_address_that_leads_to_another_node_is_named() {
+async fn address_that_reaches_the_wrong_node_is_reported() {
     with_seed(35, async {
-        let [a, _b] = pair(&Fabric::new(35)).await;
-        a.transport.set_peers(&BTreeMap::from([(NodeId(2), address(2)), (NodeId(3), address(2))]));
+        let [a, _b] = start_node_pair(&SimNetwork::new(35)).await;
+        a.transport.set_peers(&BTreeMap::from([(NodeId(2), node_address(2)), (NodeId(3), node_address(2))]));
         let peer = a.transport.peer(NodeId(3)).unwrap();
-        wait(|| peer.unreachable().is_some()).await;
-        let why = peer.unreachable().unwrap().why;
+        wait_until(|| peer.unreachable_reason().is_some()).await;
+        let why = peer.unreachable_reason().unwrap().why;
         assert!(why.starts_with("h2:1: ") && why.contains("this is n2, not n3"), "{why}");
-        assert_eq!(a.transport.peer(NodeId(2)).unwrap().unreachable(), None);
+        assert_eq!(a.transport.peer(NodeId(2)).unwrap().unreachable_reason(), None);
     })
     .await;
 }
@@ -101,74 +108,73 @@ async fn an_address_that_leads_to_another_node_is_named() {
 #[tokio::test(start_paused = true)]
 async fn a_port_that_speaks_http_is_recognised() {
     with_seed(36, async {
-        let fabric = Fabric::new(36);
-        let [a, _b] = pair(&fabric).await;
-        let mut listener = fabric.host("h9").listen(&address(9)).await.unwrap();
+        let fabric = SimNetwork::new(36);
+        let [a, _b] = start_node_pair(&fabric).await;
+        let mut listener = fabric.host_network("h9").listen(&node_address(9)).await.unwrap();
         let serving = async {
             let (mut stream, _) = listener.accept().await.unwrap();
-            let answer = b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n";
-            stream.writer.write_all(answer).await.unwrap();
+            let response = b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n";
+            stream.writer.write_all(response).await.unwrap();
             stream
         };
-        let web = address(9);
-        let (met, _stream) = tokio::join!(a.transport.meet(&web), serving);
-        assert!(matches!(met, Err(AskError::ClientPort { .. })), "{met:?}");
+        let web = node_address(9);
+        let (met, _stream) = tokio::join!(a.transport.fetch_node_info(&web), serving);
+        assert!(matches!(met, Err(NonMemberRequestError::ClientPort { .. })), "{met:?}");
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn garbage_and_other_versions_are_told_so() {
+async fn garbage_and_other_protocol_versions_get_a_refusal() {
     with_seed(22, async {
-        let fabric = Fabric::new(22);
-        let [a, b] = pair(&fabric).await;
-        let mut stream =
-            dial(&fabric, 2, b"GET / HTTP/1.1\r\nHost: nobody in particular\r\n\r\n").await;
-        assert_eq!(code_of_answer(&mut stream).await, Code::Garbage);
-        let presented = Spec::node(1).presented();
-        let hello = Hello { purpose: Purpose::Requests, to: Some(NodeId(2)), presented };
-        let hello = Message::Hello(hello).encode();
+        let fabric = SimNetwork::new(22);
+        let [a, b] = start_node_pair(&fabric).await;
+        let mut stream = dial_and_send(&fabric, 2, b"GET / HTTP/1.1\r\nHost: nobody in particular\r\n\r\n").await;
+        assert_eq!(read_refusal_code(&mut stream).await, ConnectionRefusalCode::Garbage);
+        let info = TestTransportSpec::for_node(1).handshake_info();
+        let hello = HandshakeHello { purpose: ConnectionPurpose::Requests, to: Some(NodeId(2)), info };
+        let hello = HandshakeMessage::Hello(hello).encode();
         let mut newer = hello.to_vec();
         newer[9] += 1;
-        let mut stream = dial(&fabric, 2, &newer).await;
-        assert_eq!(code_of_answer(&mut stream).await, Code::Version);
+        let mut stream = dial_and_send(&fabric, 2, &newer).await;
+        assert_eq!(read_refusal_code(&mut stream).await, ConnectionRefusalCode::Version);
         // Either end learns which of the two to upgrade, whatever text an older build sends.
-        let refusal = Refusal::new(Code::Version, "upgrade");
+        let refusal = ConnectionRefusal::new(ConnectionRefusalCode::Version, "upgrade");
         let mut older =
-            Message::Refusal(hello::RefusalMessage { member: None, refusal }).encode().to_vec();
+            HandshakeMessage::Refusal(hello::HandshakeRefusalMessage { member: None, refusal }).encode().to_vec();
         older[9] -= 1;
-        let told = hello::receive(&mut &older[..]).await.expect("a refusal is read in any version");
-        let Message::Refusal(hello::RefusalMessage { refusal, .. }) = told else {
+        let told = hello::receive_message(&mut &older[..]).await.expect("a refusal is read in any version");
+        let HandshakeMessage::Refusal(hello::HandshakeRefusalMessage { refusal, .. }) = told else {
             panic!("{told:?}")
         };
         let spoken = older[9];
         assert!(refusal.text.contains(&format!("upgrade the one that speaks version {spoken}")));
         let mut long = hello.to_vec();
         long[36] = 0xff;
-        let mut stream = dial(&fabric, 2, &long).await;
-        assert_eq!(code_of_answer(&mut stream).await, Code::Garbage);
+        let mut stream = dial_and_send(&fabric, 2, &long).await;
+        assert_eq!(read_refusal_code(&mut stream).await, ConnectionRefusalCode::Garbage);
         let mut torn = hello.to_vec();
         torn[56..].fill(0xff);
-        let mut stream = dial(&fabric, 2, &torn).await;
-        assert_eq!(code_of_answer(&mut stream).await, Code::Garbage);
+        let mut stream = dial_and_send(&fabric, 2, &torn).await;
+        assert_eq!(read_refusal_code(&mut stream).await, ConnectionRefusalCode::Garbage);
         // None of this disturbed anyone.
         assert_eq!(a.request(2, "still there").unwrap().await.unwrap(), "still there");
-        assert_eq!(b.asked(), ["still there"]);
+        assert_eq!(b.received_requests(), ["still there"]);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn half_open_handshakes_are_bounded_and_end() {
+async fn half_open_handshakes_are_limited_and_time_out() {
     with_seed(23, async {
-        let fabric = Fabric::new(23);
-        let [a, _b] = pair(&fabric).await;
+        let fabric = SimNetwork::new(23);
+        let [a, _b] = start_node_pair(&fabric).await;
         let mut idle = Vec::new();
         for _ in 0..limits::HANDSHAKES_INFLIGHT_MAX {
-            idle.push(dial(&fabric, 2, b"steadfst").await);
+            idle.push(dial_and_send(&fabric, 2, b"steadfst").await);
         }
         sleep(Duration::from_millis(10)).await;
-        let mut beyond = dial(&fabric, 2, b"").await;
+        let mut beyond = dial_and_send(&fabric, 2, b"").await;
         // Past the bound the connection closes at once.
         let read = timeout(Duration::from_millis(100), beyond.reader.read(&mut [0])).await;
         assert!(!matches!(read.unwrap(), Ok(1..)));
@@ -177,7 +183,7 @@ async fn half_open_handshakes_are_bounded_and_end() {
         for mut stream in idle {
             assert!(!matches!(stream.reader.read(&mut [0]).await, Ok(1..)));
         }
-        assert_eq!(refused(&fabric, &Spec::node(1), 2).await, None);
+        assert_eq!(refusal_code_for(&fabric, &TestTransportSpec::for_node(1), 2).await, None);
     })
     .await;
 }
@@ -185,93 +191,105 @@ async fn half_open_handshakes_are_bounded_and_end() {
 #[tokio::test(start_paused = true)]
 async fn unknown_requests_are_refused_and_bad_frames_disconnect() {
     with_seed(24, async {
-        let fabric = Fabric::new(24);
-        let b = Node::start(Arc::new(fabric.host("h2")), &address(2), Spec::node(2)).await;
-        b.transport.set_peers(&BTreeMap::from([(NodeId(1), address(1))]));
-        let mut stream = shake(&fabric, &Spec::node(1), 2).await.unwrap();
-        for kind in [99, Kind::Claim as u8] {
+        let fabric = SimNetwork::new(24);
+        let b = EchoTransportNode::start(
+            Arc::new(fabric.host_network("h2")),
+            &node_address(2),
+            TestTransportSpec::for_node(2),
+        )
+        .await;
+        b.transport.set_peers(&BTreeMap::from([(NodeId(1), node_address(1))]));
+        let mut stream = run_handshake(&fabric, &TestTransportSpec::for_node(1), 2).await.unwrap();
+        for kind in [99, PeerRequestKind::Claim as u8] {
             let mut head = vec![0, 0, 0, 17, kind];
             head.resize(frame::HEAD_BYTES, 3);
             stream.writer.write_all(&head).await.unwrap();
         }
-        let mut reader = FrameReader::new(stream.reader);
+        let mut reader = PeerFrameReader::new(stream.reader);
         for _ in 0..2 {
-            let frame = next(&mut reader).await;
+            let frame = next_frame(&mut reader).await;
             assert_eq!((frame.kind, frame.correlation), (REFUSED, 0x0303_0303_0303_0303));
-            assert_eq!(Refused::decode(frame.body).unwrap().reason, Reason::UnknownKind);
+            assert_eq!(PeerRequestRefusal::decode(frame.body).unwrap().reason, PeerRefusalReason::UnknownKind);
         }
         stream.writer.write_all(&[0xff; frame::HEAD_BYTES]).await.unwrap();
-        let goodbye = next(&mut reader).await;
+        let goodbye = next_frame(&mut reader).await;
         assert_eq!(goodbye.kind, GOODBYE);
-        assert_eq!(Refusal::decode(goodbye.body).unwrap().code, Code::Garbage);
-        assert!(b.asked().is_empty());
+        assert_eq!(ConnectionRefusal::decode(goodbye.body).unwrap().code, ConnectionRefusalCode::Garbage);
+        assert!(b.received_requests().is_empty());
     })
     .await;
 }
 
 /// A node that resumes after a stall reads far more at once than tokio's task budget allows.
 #[tokio::test(start_paused = true)]
-async fn a_burst_is_taken_in_its_order() {
+async fn burst_of_requests_is_handled_in_arrival_order() {
     with_seed(29, async {
-        let fabric = Fabric::new(29);
-        let b = Node::start(Arc::new(fabric.host("h2")), &address(2), Spec::node(2)).await;
-        b.transport.set_peers(&BTreeMap::from([(NodeId(1), address(1))]));
-        let mut stream = shake(&fabric, &Spec::node(1), 2).await.unwrap();
-        let bodies: Vec<_> =
-            (0..2_000_u32).map(|n| Bytes::copy_from_slice(&n.to_be_bytes())).collect();
+        let fabric = SimNetwork::new(29);
+        let b = EchoTransportNode::start(
+            Arc::new(fabric.host_network("h2")),
+            &node_address(2),
+            TestTransportSpec::for_node(2),
+        )
+        .await;
+        b.transport.set_peers(&BTreeMap::from([(NodeId(1), node_address(1))]));
+        let mut stream = run_handshake(&fabric, &TestTransportSpec::for_node(1), 2).await.unwrap();
+        let bodies: Vec<_> = (0..2_000_u32).map(|n| Bytes::copy_from_slice(&n.to_be_bytes())).collect();
         let mut burst = ::bytes::BytesMut::new();
         for (correlation, body) in (1..).zip(&bodies) {
-            let kind = Kind::Append as u8;
-            let frame = frame::Frame { kind, group: GROUP, correlation, body: body.clone() };
-            frame.put_head(&mut burst);
+            let kind = PeerRequestKind::Append as u8;
+            let frame = frame::PeerFrame { kind, group: GROUP, correlation, body: body.clone() };
+            frame.encode_header(&mut burst);
             burst.extend_from_slice(body);
         }
         stream.writer.write_all(&burst).await.unwrap();
-        wait(|| b.asked().len() == bodies.len()).await;
-        assert_eq!(b.asked(), bodies);
+        wait_until(|| b.received_requests().len() == bodies.len()).await;
+        assert_eq!(b.received_requests(), bodies);
     })
     .await;
 }
 
-pub(super) async fn next<R: tokio::io::AsyncRead + Unpin>(
-    reader: &mut FrameReader<R>,
-) -> frame::Frame {
+pub(super) async fn next_frame<R: tokio::io::AsyncRead + Unpin>(reader: &mut PeerFrameReader<R>) -> frame::PeerFrame {
     loop {
-        if let Some(frame) = reader.next().unwrap() {
+        if let Some(frame) = reader.next_frame().unwrap() {
             return frame;
         }
-        reader.fill().await.unwrap();
+        reader.fill_buffer().await.unwrap();
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_newer_boot_closes_the_older_ones_connections_and_stops_it() {
     with_seed(25, async {
-        let fabric = Fabric::new(25);
-        let [old, b] = pair(&fabric).await;
+        let fabric = SimNetwork::new(25);
+        let [old, b] = start_node_pair(&fabric).await;
         let lost = old.request(2, "never").unwrap();
-        let spec = Spec { boots: vec![70, 71], ..Spec::node(1) };
-        let net = fabric.host("elsewhere");
-        let new = Node::start(Arc::new(net), &Address("elsewhere:1".into()), spec).await;
+        let spec = TestTransportSpec { boots: vec![70, 71], ..TestTransportSpec::for_node(1) };
+        let net = fabric.host_network("elsewhere");
+        let new = EchoTransportNode::start(Arc::new(net), &PeerAddress("elsewhere:1".into()), spec).await;
         sleep(Duration::from_millis(50)).await;
-        new.transport.set_peers(&BTreeMap::from([(NodeId(2), address(2))]));
+        new.transport.set_peers(&BTreeMap::from([(NodeId(2), node_address(2))]));
         let before = Instant::now();
-        assert_eq!(old.transport.must_stop().await.code, Code::OldBoot);
-        assert_eq!(lost.await, Err(NoAnswer::Lost { node: NodeId(2) }));
+        assert_eq!(old.transport.wait_for_stop_demand().await.code, ConnectionRefusalCode::OldBoot);
+        assert_eq!(lost.await, Err(PeerResponseError::Lost { node: NodeId(2) }));
         assert!(before.elapsed() < Duration::from_millis(200));
         assert_eq!(new.request(2, "new").unwrap().await.unwrap(), "new");
-        assert_eq!(b.asked(), ["never", "new"]);
+        assert_eq!(b.received_requests(), ["never", "new"]);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_is_refused_for_its_directory_must_stop() {
-    for code in [Code::LostLog, Code::CopiedDirectory, Code::OldBoot, Code::OtherDirectory] {
+async fn node_refused_for_its_data_directory_must_stop() {
+    for code in [
+        ConnectionRefusalCode::LostLog,
+        ConnectionRefusalCode::CopiedDirectory,
+        ConnectionRefusalCode::OldBoot,
+        ConnectionRefusalCode::OtherDirectory,
+    ] {
         with_seed(26, async {
-            let refusing = Spec { refuse: Some(refusal(code)), ..Spec::node(2) };
-            let [a, b] = nodes(&Fabric::new(26), [Spec::node(1), refusing]).await;
-            assert_eq!(a.transport.must_stop().await, refusal(code));
+            let refusing = TestTransportSpec { refuse: Some(test_refusal(code)), ..TestTransportSpec::for_node(2) };
+            let [a, b] = start_nodes(&SimNetwork::new(26), [TestTransportSpec::for_node(1), refusing]).await;
+            assert_eq!(a.transport.wait_for_stop_demand().await, test_refusal(code));
             assert!(!a.is_connected(2) && !b.is_connected(1));
         })
         .await;
@@ -279,32 +297,38 @@ async fn whoever_is_refused_for_its_directory_must_stop() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_dialled_end_is_judged_too() {
+async fn dialler_validates_the_acceptor_too() {
     with_seed(27, async {
-        let fabric = Fabric::new(27);
-        let refusing = Spec { refuse: Some(refusal(Code::LostLog)), ..Spec::node(2) };
-        let [a, b] = nodes(&fabric, [Spec::node(1), refusing]).await;
+        let fabric = SimNetwork::new(27);
+        let refusing = TestTransportSpec {
+            refuse: Some(test_refusal(ConnectionRefusalCode::LostLog)),
+            ..TestTransportSpec::for_node(2)
+        };
+        let [a, b] = start_nodes(&fabric, [TestTransportSpec::for_node(1), refusing]).await;
         // Only b dials.
-        a.transport.set_peers(&BTreeMap::from([(NodeId(2), Address("nowhere:1".into()))]));
-        assert_eq!(a.transport.must_stop().await.code, Code::LostLog);
+        a.transport.set_peers(&BTreeMap::from([(NodeId(2), PeerAddress("nowhere:1".into()))]));
+        assert_eq!(a.transport.wait_for_stop_demand().await.code, ConnectionRefusalCode::LostLog);
         assert!(!b.is_connected(1));
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_exchange_can_end_a_connection() {
+async fn rejected_status_exchange_closes_the_connection() {
     with_seed(28, async {
-        let refusing = Spec { refuse_exchange: Some(refusal(Code::LostLog)), ..Spec::node(2) };
-        let [a, _b] = nodes(&Fabric::new(28), [Spec::node(1), refusing]).await;
-        assert_eq!(a.transport.must_stop().await.code, Code::LostLog);
+        let refusing = TestTransportSpec {
+            refuse_exchange: Some(test_refusal(ConnectionRefusalCode::LostLog)),
+            ..TestTransportSpec::for_node(2)
+        };
+        let [a, _b] = start_nodes(&SimNetwork::new(28), [TestTransportSpec::for_node(1), refusing]).await;
+        assert_eq!(a.transport.wait_for_stop_demand().await.code, ConnectionRefusalCode::LostLog);
         a.wait_connected(2, false).await;
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refusal_that_stops_is_believed_from_the_member_meant_alone() {
+async fn stop_refusal_is_trusted_only_from_the_intended_member() {
     for (cluster, node, token, believed) in [
         (9, 2, "", true),
         (8, 2, "", false),
@@ -313,25 +337,32 @@ async fn a_refusal_that_stops_is_believed_from_the_member_meant_alone() {
         (9, 2, "another-token-than-theirs", false),
     ] {
         with_seed(29, async {
-            let fabric = Fabric::new(29);
-            let a = Node::start(Arc::new(fabric.host("h1")), &address(1), Spec::node(1)).await;
-            let net = fabric.host("h2");
-            let mut listener = net.listen(&address(2)).await.unwrap();
-            a.transport.set_peers(&BTreeMap::from([(NodeId(2), address(2))]));
+            let fabric = SimNetwork::new(29);
+            let a = EchoTransportNode::start(
+                Arc::new(fabric.host_network("h1")),
+                &node_address(1),
+                TestTransportSpec::for_node(1),
+            )
+            .await;
+            let net = fabric.host_network("h2");
+            let mut listener = net.listen(&node_address(2)).await.unwrap();
+            a.transport.set_peers(&BTreeMap::from([(NodeId(2), node_address(2))]));
             let (mut stream, _) = listener.accept().await.unwrap();
-            let member = Some(Member { cluster: ClusterId(cluster), node: NodeId(node) });
-            let refusing = hello::RefusalMessage { member, refusal: refusal(Code::LostLog) };
-            let mut caller = handshake::Caller::new(&Token::default(), &mut stream);
-            caller.greet(&net).await.unwrap();
+            let member = Some(ClusterMemberId { cluster: ClusterId(cluster), node: NodeId(node) });
+            let refusing =
+                hello::HandshakeRefusalMessage { member, refusal: test_refusal(ConnectionRefusalCode::LostLog) };
+            let mut caller = handshake::HandshakeAcceptor::new(&ClusterToken::default(), &mut stream);
+            caller.authenticate_dialler(&net).await.unwrap();
             if token.is_empty() {
-                caller.answer(&Message::Refusal(refusing)).await.unwrap();
+                caller.send_sealed_response(&HandshakeMessage::Refusal(refusing)).await.unwrap();
             } else {
-                let forged = token::Transcript::new(&Token::new(token.as_bytes()).unwrap()).seal();
-                for message in [Message::Refusal(refusing), forged] {
-                    hello::send(&mut stream.writer, &message).await.unwrap();
+                let forged =
+                    token::HandshakeTranscript::new(&ClusterToken::new(token.as_bytes()).unwrap()).acceptor_seal();
+                for message in [HandshakeMessage::Refusal(refusing), forged] {
+                    hello::send_message(&mut stream.writer, &message).await.unwrap();
                 }
             }
-            let told = timeout(Duration::from_secs(2), a.transport.must_stop()).await;
+            let told = timeout(Duration::from_secs(2), a.transport.wait_for_stop_demand()).await;
             assert_eq!(told.is_ok(), believed);
         })
         .await;
@@ -339,67 +370,85 @@ async fn a_refusal_that_stops_is_believed_from_the_member_meant_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newer_connection_takes_the_place_of_an_older() {
+async fn newer_connection_replaces_the_older_one() {
     with_seed(33, async {
-        let fabric = Fabric::new(33);
-        let b = Node::start(Arc::new(fabric.host("h2")), &address(2), Spec::node(2)).await;
-        b.transport.set_peers(&BTreeMap::from([(NodeId(1), address(1))]));
-        let older = shake(&fabric, &Spec::node(1), 2).await.unwrap();
-        let _newer = shake(&fabric, &Spec::node(1), 2).await.unwrap();
-        let goodbye = next(&mut FrameReader::new(older.reader)).await;
-        assert_eq!(Refusal::decode(goodbye.body).unwrap().code, Code::Replaced);
+        let fabric = SimNetwork::new(33);
+        let b = EchoTransportNode::start(
+            Arc::new(fabric.host_network("h2")),
+            &node_address(2),
+            TestTransportSpec::for_node(2),
+        )
+        .await;
+        b.transport.set_peers(&BTreeMap::from([(NodeId(1), node_address(1))]));
+        let older = run_handshake(&fabric, &TestTransportSpec::for_node(1), 2).await.unwrap();
+        let _newer = run_handshake(&fabric, &TestTransportSpec::for_node(1), 2).await.unwrap();
+        let goodbye = next_frame(&mut PeerFrameReader::new(older.reader)).await;
+        assert_eq!(ConnectionRefusal::decode(goodbye.body).unwrap().code, ConnectionRefusalCode::Replaced);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_caller_is_given_up() {
+async fn silent_inbound_connection_times_out() {
     with_seed(32, async {
-        let fabric = Fabric::new(32);
-        let b = Node::start(Arc::new(fabric.host("h2")), &address(2), Spec::node(2)).await;
-        b.transport.set_peers(&BTreeMap::from([(NodeId(1), address(1))]));
-        let stream = shake(&fabric, &Spec::node(1), 2).await.unwrap();
+        let fabric = SimNetwork::new(32);
+        let b = EchoTransportNode::start(
+            Arc::new(fabric.host_network("h2")),
+            &node_address(2),
+            TestTransportSpec::for_node(2),
+        )
+        .await;
+        b.transport.set_peers(&BTreeMap::from([(NodeId(1), node_address(1))]));
+        let stream = run_handshake(&fabric, &TestTransportSpec::for_node(1), 2).await.unwrap();
         let before = Instant::now();
-        let goodbye = next(&mut FrameReader::new(stream.reader)).await;
-        assert_eq!(Refusal::decode(goodbye.body).unwrap().code, Code::Silent);
+        let goodbye = next_frame(&mut PeerFrameReader::new(stream.reader)).await;
+        assert_eq!(ConnectionRefusal::decode(goodbye.body).unwrap().code, ConnectionRefusalCode::Silent);
         assert!((5..=6).contains(&before.elapsed().as_secs()), "{:?}", before.elapsed());
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_without_a_cluster_takes_bootstrap_alone() {
+async fn node_without_a_cluster_accepts_only_bootstrap_requests() {
     with_seed(30, async {
-        let fabric = Fabric::new(30);
-        let new = Spec { cluster: 0, ..Spec::node(2) };
-        let b = Node::start(Arc::new(fabric.host("h2")), &address(2), new).await;
-        let net = Arc::new(fabric.host("h1"));
-        let a = Node::start(net, &address(1), Spec { cluster: 0, ..Spec::node(1) }).await;
+        let fabric = SimNetwork::new(30);
+        let new = TestTransportSpec { cluster: 0, ..TestTransportSpec::for_node(2) };
+        let b = EchoTransportNode::start(Arc::new(fabric.host_network("h2")), &node_address(2), new).await;
+        let net = Arc::new(fabric.host_network("h1"));
+        let a = EchoTransportNode::start(
+            net,
+            &node_address(1),
+            TestTransportSpec { cluster: 0, ..TestTransportSpec::for_node(1) },
+        )
+        .await;
         let ask = |kind, body: &'static str| {
-            a.transport.ask(const { &Address(String::new()) }, kind, Bytes::from(body))
+            a.transport.request_non_member(const { &PeerAddress(String::new()) }, kind, Bytes::from(body))
         };
-        assert!(matches!(ask(Kind::Claim, "x").await, Err(AskError::NotSent { .. })));
-        let to = address(2);
-        let ask = |kind, body: &'static str| a.transport.ask(&to, kind, Bytes::from(body));
-        assert_eq!(ask(Kind::Claim, "claim").await.unwrap(), "claim");
-        assert!(matches!(ask(Kind::Release, "no").await, Err(AskError::Refused { .. })));
-        assert!(matches!(ask(Kind::Append, "append").await, Err(AskError::Refused { .. })));
-        assert_eq!(refused(&fabric, &Spec::node(1), 2).await, Some(Code::WrongCluster));
+        assert!(matches!(ask(PeerRequestKind::Claim, "x").await, Err(NonMemberRequestError::NotSent { .. })));
+        let to = node_address(2);
+        let ask = |kind, body: &'static str| a.transport.request_non_member(&to, kind, Bytes::from(body));
+        assert_eq!(ask(PeerRequestKind::Claim, "claim").await.unwrap(), "claim");
+        assert!(matches!(ask(PeerRequestKind::Release, "no").await, Err(NonMemberRequestError::Refused { .. })));
+        assert!(matches!(ask(PeerRequestKind::Append, "append").await, Err(NonMemberRequestError::Refused { .. })));
+        assert_eq!(
+            refusal_code_for(&fabric, &TestTransportSpec::for_node(1), 2).await,
+            Some(ConnectionRefusalCode::WrongCluster)
+        );
         let crash = async {
             sleep(Duration::from_millis(100)).await;
-            fabric.crash("h2");
+            fabric.crash_host("h2");
         };
-        let (lost, ()) = tokio::join!(ask(Kind::Claim, "never"), crash);
-        assert!(matches!(lost, Err(AskError::Lost { .. })), "{lost:?}");
-        assert_eq!(b.asked(), ["claim", "no", "never"]);
+        let (lost, ()) = tokio::join!(ask(PeerRequestKind::Claim, "never"), crash);
+        assert!(matches!(lost, Err(NonMemberRequestError::Lost { .. })), "{lost:?}");
+        assert_eq!(b.received_requests(), ["claim", "no", "never"]);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_left_is_cut_off() {
+async fn removed_node_is_disconnected() {
     with_seed(31, async {
-        let [a, b] = pair(&Fabric::new(31)).await;
+        let [a, b] = start_node_pair(&SimNetwork::new(31)).await;
         b.transport.set_peers(&BTreeMap::new());
         a.wait_connected(2, false).await;
         sleep(Duration::from_secs(5)).await;
@@ -410,11 +459,12 @@ async fn a_node_that_left_is_cut_off() {
 }
 
 /// Node `node` at its second boot, at another address.
-async fn moved(fabric: &Fabric, node: u32, others: &[(u32, Address)]) -> Node {
-    let place = Address(format!("new{node}:1"));
-    let spec = Spec { boots: vec![70, 71], announces: Some(place.clone()), ..Spec::node(node) };
-    let net = fabric.host(&format!("new{node}"));
-    let moved = Node::start(Arc::new(net), &place, spec).await;
+async fn start_moved_node(fabric: &SimNetwork, node: u32, others: &[(u32, PeerAddress)]) -> EchoTransportNode {
+    let place = PeerAddress(format!("new{node}:1"));
+    let spec =
+        TestTransportSpec { boots: vec![70, 71], announces: Some(place.clone()), ..TestTransportSpec::for_node(node) };
+    let net = fabric.host_network(&format!("new{node}"));
+    let moved = EchoTransportNode::start(Arc::new(net), &place, spec).await;
     let peers = others.iter().map(|(id, address)| (NodeId(*id), address.clone()));
     moved.transport.set_peers(&peers.collect());
     moved
@@ -423,16 +473,16 @@ async fn moved(fabric: &Fabric, node: u32, others: &[(u32, Address)]) -> Node {
 #[tokio::test(start_paused = true)]
 async fn nodes_that_moved_find_each_other_through_one_that_stayed() {
     with_seed(40, async {
-        let fabric = Fabric::new(40);
-        let [a, b, c] = nodes(&fabric, [1, 2, 3].map(Spec::node)).await;
+        let fabric = SimNetwork::new(40);
+        let [a, b, c] = start_nodes(&fabric, [1, 2, 3].map(TestTransportSpec::for_node)).await;
         a.wait_connected(3, true).await;
         b.wait_connected(3, true).await;
         for node in [a, b] {
             node.transport.shutdown().await;
         }
-        ["h1", "h2"].iter().for_each(|host| fabric.crash(host));
-        let a = moved(&fabric, 1, &[(2, address(2)), (3, address(3))]).await;
-        let b = moved(&fabric, 2, &[(1, address(1)), (3, address(3))]).await;
+        ["h1", "h2"].iter().for_each(|host| fabric.crash_host(host));
+        let a = start_moved_node(&fabric, 1, &[(2, node_address(2)), (3, node_address(3))]).await;
+        let b = start_moved_node(&fabric, 2, &[(1, node_address(1)), (3, node_address(3))]).await;
         a.wait_connected(2, true).await;
         b.wait_connected(1, true).await;
         assert!(c.is_connected(1) && c.is_connected(2));
@@ -441,45 +491,45 @@ async fn nodes_that_moved_find_each_other_through_one_that_stayed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_address_of_a_name_is_tried_in_the_time_of_one() {
+async fn all_addresses_of_a_name_are_tried_within_one_connect_timeout() {
     with_seed(41, async {
-        let fabric = Fabric::new(41);
-        let [a, _b, _c] = nodes(&fabric, [1, 2, 3].map(Spec::node)).await;
+        let fabric = SimNetwork::new(41);
+        let [a, _b, _c] = start_nodes(&fabric, [1, 2, 3].map(TestTransportSpec::for_node)).await;
         // The first address is a black hole, nothing listens at the second, the third is another node.
         fabric.partition("h1", "h8");
-        let name = Address("all.example:1".to_owned());
-        fabric.name(&name, [8, 9, 3, 2].map(address).to_vec());
+        let name = PeerAddress("all.example:1".to_owned());
+        fabric.set_dns_record(&name, [8, 9, 3, 2].map(node_address).to_vec());
         a.transport.set_peers(&BTreeMap::new());
         a.transport.set_peers(&BTreeMap::from([(NodeId(2), name.clone())]));
         let before = Instant::now();
         a.wait_connected(2, true).await;
         assert!(before.elapsed() < limits::HANDSHAKE_TIMEOUT, "{:?}", before.elapsed());
-        let met = a.transport.meet(&name).await.expect("somebody is there");
+        let met = a.transport.fetch_node_info(&name).await.expect("somebody is there");
         assert!(met.member.is_some_and(|member| [NodeId(2), NodeId(3)].contains(&member.node)));
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_word_of_the_newest_start_counts() {
+async fn address_from_the_newest_boot_wins() {
     with_seed(42, async {
-        let [a, _b] = pair(&Fabric::new(42)).await;
-        let places = || a.transport.inner.known(NodeId(2)).unwrap().places();
-        assert_eq!(places(), [address(2)]);
+        let [a, _b] = start_node_pair(&SimNetwork::new(42)).await;
+        let places = || a.transport.inner.peer_state(NodeId(2)).unwrap().candidate_addresses();
+        assert_eq!(places(), [node_address(2)]);
         for (boot, said, expected) in [(1, 5, 2), (4, 6, 6), (3, 7, 6), (4, 8, 6)] {
-            a.transport.sighted(NodeId(2), Boot(boot), address(said));
-            assert_eq!(places()[0], address(expected), "boot {boot}");
-            assert_eq!(places().last(), Some(&address(2)), "it is listed there");
+            a.transport.record_peer_address(NodeId(2), BootNumber(boot), node_address(said));
+            assert_eq!(places()[0], node_address(expected), "boot {boot}");
+            assert_eq!(places().last(), Some(&node_address(2)), "it is listed there");
         }
-        a.transport.sighted(NodeId(7), Boot(1), address(7));
+        a.transport.record_peer_address(NodeId(7), BootNumber(1), node_address(7));
         assert!(a.transport.peer(NodeId(7)).is_none(), "a stranger");
     })
     .await;
 }
 
 #[test]
-fn sightings_are_written_as_documented() {
-    let seen = [SeenAddress { node: NodeId(2), boot: Boot(3), address: Address("h:1".to_owned()) }];
+fn gossiped_addresses_match_the_documented_format() {
+    let seen = [GossipedAddress { node: NodeId(2), boot: BootNumber(3), address: PeerAddress("h:1".to_owned()) }];
     let bytes = exchange::encode_addresses(&seen);
     assert_eq!(bytes[..], *b"\x01\0\x01\0\0\0\x02\0\0\0\0\0\0\0\x03\0\x03h:1");
     assert_eq!(exchange::decode_addresses(bytes.clone()).unwrap(), seen);

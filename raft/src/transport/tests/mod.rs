@@ -1,18 +1,18 @@
 use std::time::Duration;
 
-use steadfast_codec::types::{ClusterId, DirectoryId, Sequence, ShardId};
+use steadfast_codec::types::{ClusterId, DirectoryId, ShardId, WalSequence};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::boots::Boots;
-use super::closing::End;
-use super::frame::{FrameReader, GOODBYE, REFUSED, Reason};
-use super::hello::{Hello, Member, Message, Purpose};
-use super::link::{NoAnswer, NotSent};
-use super::refusal::Code;
+use super::boots::BootChain;
+use super::closing::DisconnectReason;
+use super::frame::{GOODBYE, PeerFrameReader, PeerRefusalReason, REFUSED};
+use super::hello::{ClusterMemberId, ConnectionPurpose, HandshakeHello, HandshakeMessage};
+use super::link::{PeerResponseError, RequestNotSent};
+use super::refusal::ConnectionRefusalCode;
 use super::*;
-use crate::sys::net::sim::Fabric;
-use crate::sys::net::{Stream, TcpNet};
+use crate::sys::net::sim::SimNetwork;
+use crate::sys::net::{PeerStream, TcpNetwork};
 use crate::sys::runtime::with_seed;
 
 mod bytes;
@@ -20,29 +20,28 @@ mod faults;
 mod requests;
 mod tokens;
 
-const GROUP: GroupId = GroupId::first(ShardId(1));
+const GROUP: GroupId = GroupId::first_attempt(ShardId(1));
 
-/// The configuration of a test node.
 #[derive(Clone)]
-struct Spec {
+struct TestTransportSpec {
     cluster: u128,
     node: u32,
-    token: Token,
+    token: ClusterToken,
     /// Each with its nonce.
     boots: Vec<u64>,
     /// Its advertised address, if different.
-    announces: Option<Address>,
+    announces: Option<PeerAddress>,
     /// If set, every peer is rejected with this.
-    refuse: Option<Refusal>,
-    refuse_exchange: Option<Refusal>,
+    refuse: Option<ConnectionRefusal>,
+    refuse_exchange: Option<ConnectionRefusal>,
 }
 
-impl Spec {
-    fn node(node: u32) -> Self {
+impl TestTransportSpec {
+    fn for_node(node: u32) -> Self {
         Self {
             cluster: 9,
             node,
-            token: Token::default(),
+            token: ClusterToken::default(),
             boots: vec![70],
             announces: None,
             refuse: None,
@@ -50,19 +49,19 @@ impl Spec {
         }
     }
 
-    fn presented(&self) -> PeerInfo {
+    fn handshake_info(&self) -> HandshakeInfo {
         let directory = DirectoryId(u128::from(self.node));
-        let mut boots = Boots::first(directory, self.boots[0]);
-        self.boots[1..].iter().for_each(|nonce| boots.add(*nonce));
-        let member = Member { cluster: ClusterId(self.cluster), node: NodeId(self.node) };
-        PeerInfo {
+        let mut boots = BootChain::with_first_boot(directory, self.boots[0]);
+        self.boots[1..].iter().for_each(|nonce| boots.add_boot(*nonce));
+        let member = ClusterMemberId { cluster: ClusterId(self.cluster), node: NodeId(self.node) };
+        HandshakeInfo {
             member: (self.cluster != 0).then_some(member),
             directory,
             boots,
-            recovered: Sequence(5),
-            synced: Sequence(6),
+            recovered: WalSequence(5),
+            synced: WalSequence(6),
             lease: Duration::from_millis(600),
-            peer: self.announces.clone().unwrap_or_else(|| address(self.node)),
+            peer: self.announces.clone().unwrap_or_else(|| node_address(self.node)),
             http: format!("http://h{}:1", self.node),
             zone: "z".to_owned(),
             build: "0.1.0".to_owned(),
@@ -70,33 +69,33 @@ impl Spec {
     }
 }
 
-fn address(node: u32) -> Address {
-    Address(format!("h{node}:1"))
+fn node_address(node: u32) -> PeerAddress {
+    PeerAddress(format!("h{node}:1"))
 }
 
 /// A transport whose handler echoes, and the requests that it received.
-struct Node {
-    transport: Transport,
+struct EchoTransportNode {
+    transport: PeerTransport,
     asked: Arc<Mutex<Vec<Bytes>>>,
     exchanges: Arc<Mutex<Vec<NodeId>>>,
 }
 
-impl Node {
-    async fn start(net: Arc<dyn Net>, listen: &Address, spec: Spec) -> Self {
+impl EchoTransportNode {
+    async fn start(net: Arc<dyn PeerNetwork>, listen: &PeerAddress, spec: TestTransportSpec) -> Self {
         let (asked, exchanges) = (Arc::default(), Arc::default());
-        let callbacks = callbacks(&spec, &asked, &exchanges);
+        let callbacks = echo_callbacks(&spec, &asked, &exchanges);
         let token = spec.token.clone();
-        let transport = Transport::start(net, listen, token, callbacks).await.unwrap();
+        let transport = PeerTransport::start(net, listen, token, callbacks).await.unwrap();
         Self { transport, asked, exchanges }
     }
 
-    fn asked(&self) -> Vec<Bytes> {
+    fn received_requests(&self) -> Vec<Bytes> {
         self.asked.lock().unwrap().clone()
     }
 
-    fn request(&self, to: u32, body: &'static str) -> Result<link::Waiting, NotSent> {
+    fn request(&self, to: u32, body: &'static str) -> Result<link::PendingPeerResponse, RequestNotSent> {
         let peer = self.transport.peer(NodeId(to)).unwrap();
-        peer.request(Kind::Forward, GROUP, Bytes::from_static(body.as_bytes()))
+        peer.request(PeerRequestKind::Forward, GROUP, Bytes::from_static(body.as_bytes()))
     }
 
     fn is_connected(&self, to: u32) -> bool {
@@ -104,28 +103,28 @@ impl Node {
     }
 
     async fn wait_connected(&self, to: u32, connected: bool) {
-        wait(|| self.is_connected(to) == connected).await;
+        wait_until(|| self.is_connected(to) == connected).await;
     }
 }
 
-fn callbacks(
-    spec: &Spec,
+fn echo_callbacks(
+    spec: &TestTransportSpec,
     asked: &Arc<Mutex<Vec<Bytes>>>,
     exchanges: &Arc<Mutex<Vec<NodeId>>>,
-) -> Callbacks {
+) -> TransportCallbacks {
     let (presented, asked, exchanges) = (spec.clone(), Arc::clone(asked), Arc::clone(exchanges));
     let (refuse, refuse_exchange) = (spec.refuse.clone(), spec.refuse_exchange.clone());
-    Callbacks {
+    TransportCallbacks {
         has_left: Arc::new(|_| false),
-        is_news: Arc::new(|_| false),
-        present: Arc::new(move || presented.presented()),
+        is_newer_than_map: Arc::new(|_| false),
+        handshake_info: Arc::new(move || presented.handshake_info()),
         accept: Arc::new(move |_| refuse.clone().map_or(Ok(()), Err)),
-        make_exchange: Arc::new(Exchange::default),
-        take_exchange: Arc::new(move |node, _| {
+        make_exchange: Arc::new(StatusExchange::default),
+        on_exchange: Arc::new(move |node, _| {
             exchanges.lock().unwrap().push(node);
             refuse_exchange.clone().map_or(Ok(()), Err)
         }),
-        lost: Arc::new(|_| {}),
+        on_peer_lost: Arc::new(|_| {}),
         handle: Arc::new(move |incoming| {
             let asked = Arc::clone(&asked);
             Box::pin(async move {
@@ -141,7 +140,7 @@ fn callbacks(
                         asked.lock().unwrap().push("built".into());
                         return Ok(vec![0; 1 << 20].into());
                     }
-                    b"no" => return Err(Refused::new(Reason::NotNow, "not now")),
+                    b"no" => return Err(PeerRequestRefusal::new(PeerRefusalReason::NotNow, "not now")),
                     _ => {}
                 }
                 Ok(incoming.body)
@@ -151,7 +150,7 @@ fn callbacks(
 }
 
 /// Waits until something holds, for half a minute of simulated time at most.
-async fn wait(holds: impl Fn() -> bool) {
+async fn wait_until(holds: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(30);
     while !holds() {
         assert!(Instant::now() < deadline, "it does not come to hold");
@@ -160,22 +159,22 @@ async fn wait(holds: impl Fn() -> bool) {
 }
 
 /// Starts nodes with these specs on hosts `h<id>`; each knows all others.
-async fn nodes<const N: usize>(fabric: &Fabric, specs: [Spec; N]) -> [Node; N] {
+async fn start_nodes<const N: usize>(fabric: &SimNetwork, specs: [TestTransportSpec; N]) -> [EchoTransportNode; N] {
     let ids: Vec<u32> = specs.iter().map(|spec| spec.node).collect();
     let mut nodes = Vec::new();
     for spec in specs {
-        let (net, address) = (fabric.host(&format!("h{}", spec.node)), address(spec.node));
-        nodes.push(Node::start(Arc::new(net), &address, spec).await);
+        let (net, address) = (fabric.host_network(&format!("h{}", spec.node)), node_address(spec.node));
+        nodes.push(EchoTransportNode::start(Arc::new(net), &address, spec).await);
     }
     for (node, id) in nodes.iter().zip(&ids) {
         let others = ids.iter().filter(|other| *other != id);
-        node.transport.set_peers(&others.map(|id| (NodeId(*id), address(*id))).collect());
+        node.transport.set_peers(&others.map(|id| (NodeId(*id), node_address(*id))).collect());
     }
     nodes.try_into().unwrap_or_else(|_| unreachable!("as many nodes as specs"))
 }
 
-async fn pair(fabric: &Fabric) -> [Node; 2] {
-    let pair = nodes(fabric, [Spec::node(1), Spec::node(2)]).await;
+async fn start_node_pair(fabric: &SimNetwork) -> [EchoTransportNode; 2] {
+    let pair = start_nodes(fabric, [TestTransportSpec::for_node(1), TestTransportSpec::for_node(2)]).await;
     pair[0].wait_connected(2, true).await;
     pair[1].wait_connected(1, true).await;
     pair

@@ -11,23 +11,23 @@ use futures_util::FutureExt;
 use steadfast_codec::limits::{FRAMES_INFLIGHT_MAX, SEND_QUEUE_BYTES_MAX};
 use tokio::io::AsyncWrite;
 
-use super::super::frame::{Frame, HEAD_BYTES, Outgoing};
+use super::super::frame::{FrameWriteBuffer, HEAD_BYTES, PeerFrame};
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn requests_arrive_in_order_and_answers_as_they_come() {
+async fn requests_arrive_in_order_and_responses_as_they_complete() {
     with_seed(1, async {
-        let [a, b] = pair(&Fabric::new(1)).await;
+        let [a, b] = start_node_pair(&SimNetwork::new(1)).await;
         let slow = a.request(2, "slow").unwrap();
         let fast = a.request(2, "fast").unwrap();
         let no = a.request(2, "no").unwrap();
         let before = Instant::now();
         assert_eq!(fast.await.unwrap(), "fast");
-        let refused = Refused::new(Reason::NotNow, "not now");
-        assert_eq!(no.await, Err(NoAnswer::Refused(refused)));
+        let refused = PeerRequestRefusal::new(PeerRefusalReason::NotNow, "not now");
+        assert_eq!(no.await, Err(PeerResponseError::Refused(refused)));
         assert!(before.elapsed() < Duration::from_millis(500));
         assert_eq!(slow.await.unwrap(), "slow");
-        assert_eq!(b.asked(), ["slow", "fast", "no"]);
+        assert_eq!(b.received_requests(), ["slow", "fast", "no"]);
     })
     .await;
 }
@@ -35,7 +35,7 @@ async fn requests_arrive_in_order_and_answers_as_they_come() {
 #[tokio::test(start_paused = true)]
 async fn many_requests_keep_their_order() {
     with_seed(2, async {
-        let [a, b] = pair(&Fabric::new(2)).await;
+        let [a, b] = start_node_pair(&SimNetwork::new(2)).await;
         let peer = a.transport.peer(NodeId(2)).unwrap();
         let bodies: Vec<Bytes> = (0..3_000_u32)
             .map(|n| Bytes::from(vec![7; n as usize % 700]).into_iter().chain(n.to_be_bytes()))
@@ -43,7 +43,7 @@ async fn many_requests_keep_their_order() {
             .collect();
         let mut waiting = Vec::new();
         for (n, body) in bodies.iter().enumerate() {
-            waiting.push(peer.request(Kind::Append, GROUP, body.clone()).unwrap());
+            waiting.push(peer.request(PeerRequestKind::Append, GROUP, body.clone()).unwrap());
             if n % 100 == 0 {
                 sleep(Duration::from_millis(1)).await;
             }
@@ -51,34 +51,34 @@ async fn many_requests_keep_their_order() {
         for (waiting, body) in waiting.into_iter().zip(&bodies) {
             assert_eq!(&waiting.await.unwrap(), body);
         }
-        assert_eq!(b.asked(), bodies);
+        assert_eq!(b.received_requests(), bodies);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_queued_is_lost_and_what_was_not_is_not_sent() {
+async fn disconnect_loses_queued_requests_and_refuses_new_ones() {
     with_seed(3, async {
-        let fabric = Fabric::new(3);
-        let [a, b] = pair(&fabric).await;
+        let fabric = SimNetwork::new(3);
+        let [a, b] = start_node_pair(&fabric).await;
         let lost = a.request(2, "never").unwrap();
         sleep(Duration::from_millis(100)).await;
-        fabric.crash("h2");
-        assert_eq!(lost.await, Err(NoAnswer::Lost { node: NodeId(2) }));
+        fabric.crash_host("h2");
+        assert_eq!(lost.await, Err(PeerResponseError::Lost { node: NodeId(2) }));
         a.wait_connected(2, false).await;
         let not_sent = a.request(2, "not sent").map(drop);
-        assert_eq!(not_sent, Err(NotSent::NotConnected { node: NodeId(2) }));
-        assert_eq!(b.asked(), ["never"]);
+        assert_eq!(not_sent, Err(RequestNotSent::NotConnected { node: NodeId(2) }));
+        assert_eq!(b.received_requests(), ["never"]);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_broken_connection_is_made_again() {
+async fn broken_connection_is_reestablished() {
     with_seed(4, async {
-        let fabric = Fabric::new(4);
-        let [a, _b] = pair(&fabric).await;
-        fabric.reset("h1", "h2");
+        let fabric = SimNetwork::new(4);
+        let [a, _b] = start_node_pair(&fabric).await;
+        fabric.reset_between("h1", "h2");
         a.wait_connected(2, false).await;
         a.wait_connected(2, true).await;
         assert_eq!(a.request(2, "again").unwrap().await.unwrap(), "again");
@@ -87,14 +87,14 @@ async fn a_broken_connection_is_made_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_peer_is_given_up_and_found_again() {
+async fn silent_peer_is_disconnected_and_reconnected_later() {
     with_seed(5, async {
-        let fabric = Fabric::new(5);
-        let [a, b] = pair(&fabric).await;
+        let fabric = SimNetwork::new(5);
+        let [a, b] = start_node_pair(&fabric).await;
         fabric.partition("h1", "h2");
         let lost = a.request(2, "held").unwrap();
         let before = Instant::now();
-        assert_eq!(lost.await, Err(NoAnswer::Lost { node: NodeId(2) }));
+        assert_eq!(lost.await, Err(PeerResponseError::Lost { node: NodeId(2) }));
         assert!(before.elapsed() < Duration::from_secs(8), "{:?}", before.elapsed());
         b.wait_connected(1, false).await;
         let heard = a.transport.peer(NodeId(2)).unwrap().heard_ms_ago().unwrap();
@@ -107,14 +107,14 @@ async fn a_silent_peer_is_given_up_and_found_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_short_cut_loses_nothing() {
+async fn short_partition_loses_no_request() {
     with_seed(6, async {
-        let fabric = Fabric::new(6);
-        let [a, b] = pair(&fabric).await;
+        let fabric = SimNetwork::new(6);
+        let [a, b] = start_node_pair(&fabric).await;
         fabric.partition("h1", "h2");
         let held = a.request(2, "held").unwrap();
         sleep(Duration::from_secs(2)).await;
-        assert!(b.asked().is_empty());
+        assert!(b.received_requests().is_empty());
         fabric.heal_all();
         assert_eq!(held.await.unwrap(), "held");
     })
@@ -124,13 +124,13 @@ async fn a_short_cut_loses_nothing() {
 #[tokio::test(start_paused = true)]
 async fn large_responses_are_built_only_as_they_can_be_sent() {
     with_seed(6, async {
-        let fabric = Fabric::new(6);
-        let [a, b] = pair(&fabric).await;
+        let fabric = SimNetwork::new(6);
+        let [a, b] = start_node_pair(&fabric).await;
         let waiting: Vec<_> = (0..24).map(|_| a.request(2, "large").unwrap()).collect();
         sleep(Duration::from_millis(500)).await;
         fabric.partition("h1", "h2");
         sleep(Duration::from_secs(1)).await;
-        let built = b.asked().iter().filter(|body| *body == "built").count();
+        let built = b.received_requests().iter().filter(|body| *body == "built").count();
         assert!((1..12).contains(&built), "{built}");
         fabric.heal_all();
         for response in waiting {
@@ -141,26 +141,26 @@ async fn large_responses_are_built_only_as_they_can_be_sent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn too_much_at_once_is_not_sent() {
+async fn requests_beyond_the_inflight_limit_are_not_sent() {
     with_seed(7, async {
-        let fabric = Fabric::new(7);
-        let [a, _b] = pair(&fabric).await;
+        let fabric = SimNetwork::new(7);
+        let [a, _b] = start_node_pair(&fabric).await;
         let peer = a.transport.peer(NodeId(2)).unwrap();
         let large = Bytes::from(vec![0; frame::BODY_BYTES_MAX + 1]);
-        let too_large = peer.request(Kind::Append, GROUP, large.clone()).map(drop);
-        assert_eq!(too_large, Err(NotSent::TooLarge { bytes: large.len() }));
-        let full = |what: &'static str, bound| NotSent::Full { node: NodeId(2), what, bound };
+        let too_large = peer.request(PeerRequestKind::Append, GROUP, large.clone()).map(drop);
+        assert_eq!(too_large, Err(RequestNotSent::TooLarge { bytes: large.len() }));
+        let full = |what: &'static str, bound| RequestNotSent::QueueFull { node: NodeId(2), what, bound };
         let body = large.slice(1..);
         let fits = SEND_QUEUE_BYTES_MAX / body.len();
         for _ in 0..fits {
-            drop(peer.request(Kind::Append, GROUP, body.clone()).unwrap());
+            drop(peer.request(PeerRequestKind::Append, GROUP, body.clone()).unwrap());
         }
-        let refused = peer.request(Kind::Append, GROUP, body.clone()).map(drop);
+        let refused = peer.request(PeerRequestKind::Append, GROUP, body.clone()).map(drop);
         assert_eq!(refused, Err(full("bytes in flight", SEND_QUEUE_BYTES_MAX)));
-        let [a, _b] = pair(&Fabric::new(77)).await;
+        let [a, _b] = start_node_pair(&SimNetwork::new(77)).await;
         let peer = a.transport.peer(NodeId(2)).unwrap();
-        while peer.request(Kind::Append, GROUP, Bytes::new()).is_ok() {}
-        let refused = peer.request(Kind::Append, GROUP, Bytes::new()).map(drop);
+        while peer.request(PeerRequestKind::Append, GROUP, Bytes::new()).is_ok() {}
+        let refused = peer.request(PeerRequestKind::Append, GROUP, Bytes::new()).map(drop);
         assert_eq!(refused, Err(full("pending requests", FRAMES_INFLIGHT_MAX)));
     })
     .await;
@@ -169,14 +169,14 @@ async fn too_much_at_once_is_not_sent() {
 #[tokio::test(start_paused = true)]
 async fn nodes_exchange_once_a_second_and_announce_themselves() {
     with_seed(8, async {
-        let [a, b] = pair(&Fabric::new(8)).await;
+        let [a, b] = start_node_pair(&SimNetwork::new(8)).await;
         let count = || a.exchanges.lock().unwrap().len();
         let before = count();
         sleep(Duration::from_secs(10)).await;
         // Ten that it sent, and ten that it received.
         assert!((18..=22).contains(&(count() - before)), "{}", count() - before);
-        let announced = b.transport.peer(NodeId(1)).unwrap().announced().unwrap();
-        assert_eq!((announced.peer, announced.http.as_str()), (address(1), "http://h1:1"));
+        let announced = b.transport.peer(NodeId(1)).unwrap().announcement().unwrap();
+        assert_eq!((announced.peer, announced.http.as_str()), (node_address(1), "http://h1:1"));
     })
     .await;
 }
@@ -184,17 +184,17 @@ async fn nodes_exchange_once_a_second_and_announce_themselves() {
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_has_a_connection_of_its_own() {
     with_seed(9, async {
-        let fabric = Fabric::new(9);
-        let [a, b] = pair(&fabric).await;
+        let fabric = SimNetwork::new(9);
+        let [a, b] = start_node_pair(&fabric).await;
         let link = a.transport.peer(NodeId(2)).unwrap().connect_for_snapshot().await.unwrap();
         let chunk = Bytes::from(vec![1; 4 << 20]);
-        let waiting = link.request(Kind::SnapshotChunk, GROUP, chunk.clone()).unwrap();
+        let waiting = link.request(PeerRequestKind::SnapshotChunk, GROUP, chunk.clone()).unwrap();
         assert_eq!(a.request(2, "fast").unwrap().await.unwrap(), "fast");
-        assert_eq!(b.asked(), ["fast"]);
+        assert_eq!(b.received_requests(), ["fast"]);
         assert_eq!(waiting.await.unwrap(), chunk);
-        let lost = link.request(Kind::SnapshotChunk, GROUP, chunk).unwrap();
+        let lost = link.request(PeerRequestKind::SnapshotChunk, GROUP, chunk).unwrap();
         drop(link);
-        assert_eq!(lost.await, Err(NoAnswer::Lost { node: NodeId(2) }));
+        assert_eq!(lost.await, Err(PeerResponseError::Lost { node: NodeId(2) }));
         assert!(a.is_connected(2));
     })
     .await;
@@ -203,37 +203,37 @@ async fn a_snapshot_has_a_connection_of_its_own() {
 #[tokio::test(start_paused = true)]
 async fn shutdown_closes_everything() {
     with_seed(10, async {
-        let fabric = Fabric::new(10);
-        let [a, b] = pair(&fabric).await;
+        let fabric = SimNetwork::new(10);
+        let [a, b] = start_node_pair(&fabric).await;
         let lost = a.request(2, "never").unwrap();
         sleep(Duration::from_millis(50)).await;
         b.transport.shutdown().await;
-        assert_eq!(lost.await, Err(NoAnswer::Lost { node: NodeId(2) }));
+        assert_eq!(lost.await, Err(PeerResponseError::Lost { node: NodeId(2) }));
         a.wait_connected(2, false).await;
         assert!(b.transport.peers().is_empty());
-        let again = fabric.host("h1").connect(&address(2)).await;
+        let again = fabric.host_network("h1").connect(&node_address(2)).await;
         assert_eq!(again.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
     })
     .await;
 }
 
 #[tokio::test]
-async fn the_same_over_tcp() {
+async fn requests_round_trip_over_real_tcp() {
     with_seed(11, async {
-        let listen = Address("127.0.0.1:0".into());
-        let a = Node::start(Arc::new(TcpNet), &listen, Spec::node(1)).await;
-        let b = Node::start(Arc::new(TcpNet), &listen, Spec::node(2)).await;
-        a.transport.set_peers(&BTreeMap::from([(NodeId(2), b.transport.address())]));
-        b.transport.set_peers(&BTreeMap::from([(NodeId(1), a.transport.address())]));
+        let listen = PeerAddress("127.0.0.1:0".into());
+        let a = EchoTransportNode::start(Arc::new(TcpNetwork), &listen, TestTransportSpec::for_node(1)).await;
+        let b = EchoTransportNode::start(Arc::new(TcpNetwork), &listen, TestTransportSpec::for_node(2)).await;
+        a.transport.set_peers(&BTreeMap::from([(NodeId(2), b.transport.local_address())]));
+        b.transport.set_peers(&BTreeMap::from([(NodeId(1), a.transport.local_address())]));
         a.wait_connected(2, true).await;
         let peer = a.transport.peer(NodeId(2)).unwrap();
         let bodies: Vec<Bytes> = (0..200_u8).map(|n| vec![n; n as usize * 1_000].into()).collect();
-        let ask = |body: &Bytes| peer.request(Kind::Append, GROUP, body.clone()).unwrap();
+        let ask = |body: &Bytes| peer.request(PeerRequestKind::Append, GROUP, body.clone()).unwrap();
         let waiting: Vec<_> = bodies.iter().map(ask).collect();
         for (waiting, body) in waiting.into_iter().zip(&bodies) {
             assert_eq!(&waiting.await.unwrap(), body);
         }
-        assert_eq!(b.asked(), bodies);
+        assert_eq!(b.received_requests(), bodies);
         b.transport.shutdown().await;
         a.wait_connected(2, false).await;
     })
@@ -243,11 +243,11 @@ async fn the_same_over_tcp() {
 const PATIENCE: Duration = Duration::from_secs(4);
 
 #[tokio::test(start_paused = true)]
-async fn whoever_takes_leave_answers_all_that_it_was_asked() {
+async fn draining_transport_responds_to_all_received_requests() {
     with_seed(41, async {
-        let fabric = Fabric::new(41);
+        let fabric = SimNetwork::new(41);
         fabric.set_latency(Duration::from_millis(3), Duration::from_millis(9));
-        let [a, b] = pair(&fabric).await;
+        let [a, b] = start_node_pair(&fabric).await;
         let began = Instant::now();
         // Some are in progress, some in flight, and some queued when the go-away arrives.
         let asking = async {
@@ -255,7 +255,7 @@ async fn whoever_takes_leave_answers_all_that_it_was_asked() {
             while refused == 0 {
                 match a.request(2, if asked.len() % 3 == 0 { "slow" } else { "fast" }) {
                     Ok(waiting) => asked.push(waiting),
-                    Err(NotSent::NotConnected { .. }) => refused += 1,
+                    Err(RequestNotSent::NotConnected { .. }) => refused += 1,
                     Err(other) => panic!("{other}"),
                 }
                 sleep(Duration::from_millis(1)).await;
@@ -268,12 +268,12 @@ async fn whoever_takes_leave_answers_all_that_it_was_asked() {
         };
         let leaving = async {
             sleep(Duration::from_millis(40)).await;
-            b.transport.take_leave(began + PATIENCE).await;
+            b.transport.drain_inbound(began + PATIENCE).await;
         };
         let (count, ()) = tokio::join!(asking, leaving);
-        assert_eq!(b.asked().len(), count);
+        assert_eq!(b.received_requests().len(), count);
         assert!(began.elapsed() < Duration::from_millis(1_200), "{:?}", began.elapsed());
-        let again = fabric.host("h1").connect(&address(2)).await;
+        let again = fabric.host_network("h1").connect(&node_address(2)).await;
         assert_eq!(again.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
         // It can still send requests.
         assert_eq!(b.request(1, "still here").unwrap().await.unwrap(), "still here");
@@ -282,30 +282,35 @@ async fn whoever_takes_leave_answers_all_that_it_was_asked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leave_ends_at_its_deadline() {
+async fn transport_drain_ends_at_its_deadline() {
     with_seed(42, async {
-        let [a, b] = pair(&Fabric::new(42)).await;
+        let [a, b] = start_node_pair(&SimNetwork::new(42)).await;
         let lost = a.request(2, "never").unwrap();
         sleep(Duration::from_millis(50)).await;
         let began = Instant::now();
-        b.transport.take_leave(began + PATIENCE).await;
+        b.transport.drain_inbound(began + PATIENCE).await;
         assert_eq!(began.elapsed(), PATIENCE);
-        assert_eq!(lost.await, Err(NoAnswer::Lost { node: NodeId(2) }));
+        assert_eq!(lost.await, Err(PeerResponseError::Lost { node: NodeId(2) }));
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leave_without_callers_is_short() {
+async fn transport_drain_without_callers_ends_at_once() {
     with_seed(43, async {
-        let fabric = Fabric::new(43);
-        let alone = Node::start(Arc::new(fabric.host("h1")), &address(1), Spec::node(1)).await;
+        let fabric = SimNetwork::new(43);
+        let alone = EchoTransportNode::start(
+            Arc::new(fabric.host_network("h1")),
+            &node_address(1),
+            TestTransportSpec::for_node(1),
+        )
+        .await;
         let began = Instant::now();
-        alone.transport.take_leave(began + PATIENCE).await;
+        alone.transport.drain_inbound(began + PATIENCE).await;
         assert_eq!(began.elapsed(), Duration::ZERO);
-        let [a, b] = pair(&Fabric::new(44)).await;
+        let [a, b] = start_node_pair(&SimNetwork::new(44)).await;
         let began = Instant::now();
-        b.transport.take_leave(began + PATIENCE).await;
+        b.transport.drain_inbound(began + PATIENCE).await;
         assert!(began.elapsed() < Duration::from_millis(100), "{:?}", began.elapsed());
         // The peer keeps dialling until it is told to stop.
         a.wait_connected(2, false).await;
@@ -314,17 +319,17 @@ async fn a_leave_without_callers_is_short() {
 }
 
 #[tokio::test]
-async fn the_same_leave_over_tcp() {
+async fn transport_drain_works_over_real_tcp() {
     with_seed(45, async {
-        let listen = Address("127.0.0.1:0".into());
-        let a = Node::start(Arc::new(TcpNet), &listen, Spec::node(1)).await;
-        let b = Node::start(Arc::new(TcpNet), &listen, Spec::node(2)).await;
-        a.transport.set_peers(&BTreeMap::from([(NodeId(2), b.transport.address())]));
-        b.transport.set_peers(&BTreeMap::from([(NodeId(1), a.transport.address())]));
+        let listen = PeerAddress("127.0.0.1:0".into());
+        let a = EchoTransportNode::start(Arc::new(TcpNetwork), &listen, TestTransportSpec::for_node(1)).await;
+        let b = EchoTransportNode::start(Arc::new(TcpNetwork), &listen, TestTransportSpec::for_node(2)).await;
+        a.transport.set_peers(&BTreeMap::from([(NodeId(2), b.transport.local_address())]));
+        b.transport.set_peers(&BTreeMap::from([(NodeId(1), a.transport.local_address())]));
         a.wait_connected(2, true).await;
         let asked: Vec<_> = (0..500).map(|_| a.request(2, "fast").unwrap()).collect();
         let slow = a.request(2, "slow").unwrap();
-        b.transport.take_leave(Instant::now() + PATIENCE).await;
+        b.transport.drain_inbound(Instant::now() + PATIENCE).await;
         for waiting in asked {
             assert_eq!(waiting.await.unwrap(), "fast");
         }
@@ -335,19 +340,15 @@ async fn the_same_leave_over_tcp() {
 }
 
 /// Takes at most so many bytes at a time, and then makes its writer wait once.
-struct Writer {
+struct ShortWriteMock {
     bytes_max: usize,
     taken: Vec<u8>,
     writes: usize,
     waits: bool,
 }
 
-impl AsyncWrite for Writer {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
+impl AsyncWrite for ShortWriteMock {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[io::IoSlice::new(bytes)])
     }
 
@@ -381,53 +382,53 @@ impl AsyncWrite for Writer {
     }
 }
 
-fn frames() -> Vec<Frame> {
+fn sample_frames() -> Vec<PeerFrame> {
     let body = |n: u8| Bytes::from(vec![n; usize::from(n) * 3]);
-    let frame = |n: u8| Frame { kind: 1, group: GROUP, correlation: n.into(), body: body(n) };
+    let frame = |n: u8| PeerFrame { kind: 1, group: GROUP, correlation: n.into(), body: body(n) };
     (0..50).map(frame).collect()
 }
 
 /// Writes all frames through a writer, and returns it once they can be read back.
-fn written(bytes_max: usize) -> Writer {
-    let mut outgoing = Outgoing::default();
-    frames().into_iter().for_each(|frame| outgoing.push(frame));
-    let total: usize = frames().iter().map(|frame| HEAD_BYTES + frame.body.len()).sum();
-    assert_eq!(outgoing.bytes(), total);
-    let mut writer = Writer { bytes_max, taken: Vec::new(), writes: 0, waits: false };
+fn write_frames(bytes_max: usize) -> ShortWriteMock {
+    let mut outgoing = FrameWriteBuffer::default();
+    sample_frames().into_iter().for_each(|frame| outgoing.push(frame));
+    let total: usize = sample_frames().iter().map(|frame| HEAD_BYTES + frame.body.len()).sum();
+    assert_eq!(outgoing.pending_bytes(), total);
+    let mut writer = ShortWriteMock { bytes_max, taken: Vec::new(), writes: 0, waits: false };
     // The future is cancelled whenever it has to wait, as in a select.
     while outgoing.flush(&mut writer).now_or_never().is_none() {}
     assert!(outgoing.is_empty());
-    assert_eq!(outgoing.bytes(), 0);
-    let mut reader = FrameReader::new(&writer.taken[..]);
+    assert_eq!(outgoing.pending_bytes(), 0);
+    let mut reader = PeerFrameReader::new(&writer.taken[..]);
     let mut read = Vec::new();
     while read.len() < 50 {
-        reader.fill().now_or_never().expect("it is all there").unwrap();
-        while let Some(frame) = reader.next().unwrap() {
+        reader.fill_buffer().now_or_never().expect("it is all there").unwrap();
+        while let Some(frame) = reader.next_frame().unwrap() {
             read.push(frame);
         }
     }
-    assert_eq!(read, frames());
+    assert_eq!(read, sample_frames());
     writer
 }
 
 #[test]
-fn what_is_queued_leaves_in_one_write() {
-    assert_eq!(written(usize::MAX).writes, 1);
+fn queued_frames_are_sent_in_one_write() {
+    assert_eq!(write_frames(usize::MAX).writes, 1);
 }
 
 #[test]
-fn short_writes_go_on_where_they_stopped() {
+fn short_writes_resume_where_they_stopped() {
     for bytes_max in [1, 20, 21, 22, 1_000] {
-        assert!(1 < written(bytes_max).writes);
+        assert!(1 < write_frames(bytes_max).writes);
     }
 }
 
 /// Otherwise its tail would stay in the TLS buffer until another frame is sent.
 #[tokio::test(start_paused = true)]
-async fn a_frame_waits_until_its_stream_is_flushed() {
+async fn frame_stays_pending_until_the_stream_is_flushed() {
     let (near, _far) = tokio::io::duplex(1);
-    let (mut buffered, mut outgoing) = (tokio::io::BufWriter::new(near), Outgoing::default());
-    outgoing.push(Frame { kind: GOODBYE, group: GROUP, correlation: 0, body: Bytes::new() });
+    let (mut buffered, mut outgoing) = (tokio::io::BufWriter::new(near), FrameWriteBuffer::default());
+    outgoing.push(PeerFrame { kind: GOODBYE, group: GROUP, correlation: 0, body: Bytes::new() });
     assert!(timeout(Duration::from_secs(1), outgoing.flush(&mut buffered)).await.is_err());
     assert!(!outgoing.is_empty());
 }

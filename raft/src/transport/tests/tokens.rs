@@ -1,52 +1,52 @@
 //! A peer without the token learns nothing, is not trusted and changes nothing.
 
-use super::token::{self, Transcript};
+use super::token::{self, HandshakeTranscript};
 use super::*;
 
-fn token(text: &str) -> Token {
-    Token::new(text.as_bytes()).unwrap()
+fn test_token(text: &str) -> ClusterToken {
+    ClusterToken::new(text.as_bytes()).unwrap()
 }
 
-fn spec(node: u32, text: &str) -> Spec {
-    Spec { token: token(text), ..Spec::node(node) }
+fn spec_with_token(node: u32, text: &str) -> TestTransportSpec {
+    TestTransportSpec { token: test_token(text), ..TestTransportSpec::for_node(node) }
 }
 
 const ONE: &str = "the-token-of-this-cluster";
 const OTHER: &str = "the-token-of-another-one";
 
 #[test]
-fn tokens_are_what_a_header_can_carry_and_nobody_guesses() {
-    assert_eq!(Token::new(b"  0123456789abcdef\n").unwrap(), token("0123456789abcdef"));
-    let length = |bytes| Err(token::BadToken::Length { bytes });
-    assert_eq!(Token::new(b""), length(0));
-    assert_eq!(Token::new(b"0123456789abcde"), length(15));
-    assert_eq!(Token::new(&[b'x'; 1_025]), length(1_025));
+fn token_must_be_header_safe_and_long_enough() {
+    assert_eq!(ClusterToken::new(b"  0123456789abcdef\n").unwrap(), test_token("0123456789abcdef"));
+    let length = |bytes| Err(token::InvalidTokenError::Length { bytes });
+    assert_eq!(ClusterToken::new(b""), length(0));
+    assert_eq!(ClusterToken::new(b"0123456789abcde"), length(15));
+    assert_eq!(ClusterToken::new(&[b'x'; 1_025]), length(1_025));
     for bad in ["0123456789abcde f", "0123456789abcdef\u{e9}", "0123456789\nabcdef"] {
-        assert_eq!(Token::new(bad.as_bytes()), Err(token::BadToken::Bytes), "{bad:?}");
+        assert_eq!(ClusterToken::new(bad.as_bytes()), Err(token::InvalidTokenError::InvalidByte), "{bad:?}");
     }
-    let secret = token(ONE);
-    assert!(secret.is(ONE.as_bytes()) && !secret.is(OTHER.as_bytes()) && !secret.is(b""));
+    let secret = test_token(ONE);
+    assert!(secret.matches(ONE.as_bytes()) && !secret.matches(OTHER.as_bytes()) && !secret.matches(b""));
     for near in [format!("{ONE}x"), ONE[1..].to_owned(), ONE[..ONE.len() - 1].to_owned()] {
-        assert!(!secret.is(near.as_bytes()), "{near}");
+        assert!(!secret.matches(near.as_bytes()), "{near}");
     }
     assert!(!format!("{secret:?}").contains(ONE));
 }
 
 #[test]
-fn a_proof_is_good_for_one_end_and_one_nonce() {
-    let mut said = Transcript::new(&token(ONE));
-    let Message::Seal(seal) = said.seal() else { panic!("a seal is one") };
-    assert!(said.check(token::End::Acceptor, &[], &seal).is_ok());
-    assert!(said.check(token::End::Dialler, &[], &seal).is_err(), "it is not the other's");
-    let Message::Proof { nonce, mac } = said.prove([7; 32]) else { panic!("a proof is one") };
-    assert!(said.check(token::End::Dialler, &nonce, &mac).is_ok());
-    assert!(said.check(token::End::Dialler, &[8; 32], &mac).is_err());
+fn proof_is_valid_only_for_one_end_and_one_nonce() {
+    let mut said = HandshakeTranscript::new(&test_token(ONE));
+    let HandshakeMessage::Seal(seal) = said.acceptor_seal() else { panic!("a seal is one") };
+    assert!(said.verify_mac(token::HandshakeSide::Acceptor, &[], &seal).is_ok());
+    assert!(said.verify_mac(token::HandshakeSide::Dialler, &[], &seal).is_err(), "it is not the other's");
+    let HandshakeMessage::Proof { nonce, mac } = said.dialler_proof([7; 32]) else { panic!("a proof is one") };
+    assert!(said.verify_mac(token::HandshakeSide::Dialler, &nonce, &mac).is_ok());
+    assert!(said.verify_mac(token::HandshakeSide::Dialler, &[8; 32], &mac).is_err());
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_with_one_token_connect() {
+async fn nodes_with_the_same_token_connect() {
     with_seed(41, async {
-        let [a, b] = nodes(&Fabric::new(41), [spec(1, ONE), spec(2, ONE)]).await;
+        let [a, b] = start_nodes(&SimNetwork::new(41), [spec_with_token(1, ONE), spec_with_token(2, ONE)]).await;
         a.wait_connected(2, true).await;
         b.wait_connected(1, true).await;
         assert_eq!(a.request(2, "hi").unwrap().await.unwrap(), "hi");
@@ -55,18 +55,18 @@ async fn nodes_with_one_token_connect() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_with_different_tokens_are_told_so_at_both_ends() {
-    for other in [spec(2, OTHER), Spec::node(2)] {
+async fn token_mismatch_is_reported_at_both_ends() {
+    for other in [spec_with_token(2, OTHER), TestTransportSpec::for_node(2)] {
         with_seed(42, async {
-            let [a, b] = nodes(&Fabric::new(42), [spec(1, ONE), other]).await;
+            let [a, b] = start_nodes(&SimNetwork::new(42), [spec_with_token(1, ONE), other]).await;
             sleep(Duration::from_secs(10)).await;
             for (node, peer) in [(&a, 2), (&b, 1)] {
                 let peer = node.transport.peer(NodeId(peer)).unwrap();
-                let why = peer.unreachable().expect("it was tried").why;
+                let why = peer.unreachable_reason().expect("it was tried").why;
                 assert!(why.contains("tokens of these two nodes differ"), "{why}");
                 assert!(!peer.is_connected());
             }
-            assert_eq!((a.exchanges.lock().unwrap().len(), b.asked().len()), (0, 0));
+            assert_eq!((a.exchanges.lock().unwrap().len(), b.received_requests().len()), (0, 0));
         })
         .await;
     }
@@ -74,32 +74,33 @@ async fn nodes_with_different_tokens_are_told_so_at_both_ends() {
 
 /// A caller that does not know the token gets a challenge and a refusal, which name no node, whatever it sends.
 #[tokio::test(start_paused = true)]
-async fn a_stranger_learns_nothing_and_cannot_repeat_what_it_heard() {
+async fn caller_without_the_token_learns_nothing_and_cannot_replay() {
     with_seed(43, async {
-        let fabric = Fabric::new(43);
-        let b = Node::start(Arc::new(fabric.host("h2")), &address(2), spec(2, ONE)).await;
-        b.transport.set_peers(&BTreeMap::from([(NodeId(1), address(1))]));
-        let (presented, to) = (Spec::node(1).presented(), Some(NodeId(2)));
-        let hello = Message::Hello(Hello { purpose: Purpose::Requests, to, presented });
-        let net = fabric.host("stranger");
+        let fabric = SimNetwork::new(43);
+        let b =
+            EchoTransportNode::start(Arc::new(fabric.host_network("h2")), &node_address(2), spec_with_token(2, ONE))
+                .await;
+        b.transport.set_peers(&BTreeMap::from([(NodeId(1), node_address(1))]));
+        let (info, to) = (TestTransportSpec::for_node(1).handshake_info(), Some(NodeId(2)));
+        let hello = HandshakeMessage::Hello(HandshakeHello { purpose: ConnectionPurpose::Requests, to, info });
+        let net = fabric.host_network("stranger");
         // A member's response to the first challenge.
         let mut overheard = None;
         for _ in 0..2 {
-            let mut stream = net.connect(&address(2)).await.unwrap();
-            hello::send(&mut stream.writer, &hello).await.unwrap();
-            let challenge = hello::receive(&mut stream.reader).await.unwrap();
-            assert!(matches!(challenge, Message::Challenge(_)), "{challenge:?}");
-            let mut transcript = Transcript::new(&token(ONE));
+            let mut stream = net.connect(&node_address(2)).await.unwrap();
+            hello::send_message(&mut stream.writer, &hello).await.unwrap();
+            let challenge = hello::receive_message(&mut stream.reader).await.unwrap();
+            assert!(matches!(challenge, HandshakeMessage::Challenge(_)), "{challenge:?}");
+            let mut transcript = HandshakeTranscript::new(&test_token(ONE));
             transcript.add(&hello);
             transcript.add(&challenge);
-            let proof = transcript.prove([7; 32]);
+            let proof = transcript.dialler_proof([7; 32]);
             let Some(repeated) = overheard.replace(proof) else { continue };
-            hello::send(&mut stream.writer, &repeated).await.unwrap();
-            let Message::Refusal(refusing) = hello::receive(&mut stream.reader).await.unwrap()
-            else {
+            hello::send_message(&mut stream.writer, &repeated).await.unwrap();
+            let HandshakeMessage::Refusal(refusing) = hello::receive_message(&mut stream.reader).await.unwrap() else {
                 panic!("a repeated proof was taken")
             };
-            assert_eq!((refusing.member, refusing.refusal.code), (None, Code::Token));
+            assert_eq!((refusing.member, refusing.refusal.code), (None, ConnectionRefusalCode::Token));
         }
     })
     .await;
@@ -107,30 +108,33 @@ async fn a_stranger_learns_nothing_and_cannot_repeat_what_it_heard() {
 
 /// An acceptor that does not know the token is not believed to be the node that was dialled.
 #[tokio::test(start_paused = true)]
-async fn an_acceptor_proves_itself_too() {
+async fn acceptor_must_prove_that_it_knows_the_token() {
     with_seed(44, async {
-        let fabric = Fabric::new(44);
-        let a = Node::start(Arc::new(fabric.host("h1")), &address(1), spec(1, ONE)).await;
-        let net = fabric.host("h2");
-        let mut listener = net.listen(&address(2)).await.unwrap();
-        a.transport.set_peers(&BTreeMap::from([(NodeId(2), address(2))]));
+        let fabric = SimNetwork::new(44);
+        let a =
+            EchoTransportNode::start(Arc::new(fabric.host_network("h1")), &node_address(1), spec_with_token(1, ONE))
+                .await;
+        let net = fabric.host_network("h2");
+        let mut listener = net.listen(&node_address(2)).await.unwrap();
+        a.transport.set_peers(&BTreeMap::from([(NodeId(2), node_address(2))]));
         let (mut stream, _) = listener.accept().await.unwrap();
-        let Message::Hello(hello) = hello::receive(&mut stream.reader).await.unwrap() else {
+        let HandshakeMessage::Hello(hello) = hello::receive_message(&mut stream.reader).await.unwrap() else {
             panic!("a hello comes first")
         };
-        let challenge = Message::Challenge([1; 32]);
-        hello::send(&mut stream.writer, &challenge).await.unwrap();
-        let proof = hello::receive(&mut stream.reader).await.unwrap();
+        let challenge = HandshakeMessage::Challenge([1; 32]);
+        hello::send_message(&mut stream.writer, &challenge).await.unwrap();
+        let proof = hello::receive_message(&mut stream.reader).await.unwrap();
         // The dialler's own proof is no seal.
-        let Message::Proof { mac, .. } = proof else { panic!("a proof comes next") };
-        let to = hello.presented.member.map(|member| member.node);
-        let answer = Hello { purpose: hello.purpose, to, presented: Spec::node(2).presented() };
-        for message in [Message::Hello(answer), Message::Seal(mac)] {
-            hello::send(&mut stream.writer, &message).await.unwrap();
+        let HandshakeMessage::Proof { mac, .. } = proof else { panic!("a proof comes next") };
+        let to = hello.info.member.map(|member| member.node);
+        let response =
+            HandshakeHello { purpose: hello.purpose, to, info: TestTransportSpec::for_node(2).handshake_info() };
+        for message in [HandshakeMessage::Hello(response), HandshakeMessage::Seal(mac)] {
+            hello::send_message(&mut stream.writer, &message).await.unwrap();
         }
-        let goodbye = FrameReader::new(stream.reader);
-        let goodbye = faults::next(&mut { goodbye }).await;
-        assert_eq!(Refusal::decode(goodbye.body).unwrap().code, Code::Token);
+        let goodbye = PeerFrameReader::new(stream.reader);
+        let goodbye = faults::next_frame(&mut { goodbye }).await;
+        assert_eq!(ConnectionRefusal::decode(goodbye.body).unwrap().code, ConnectionRefusalCode::Token);
         assert!(!a.is_connected(2));
     })
     .await;
@@ -140,32 +144,34 @@ async fn an_acceptor_proves_itself_too() {
 #[tokio::test(start_paused = true)]
 async fn no_kind_of_request_is_served_without_the_token() {
     with_seed(45, async {
-        let fabric = Fabric::new(45);
-        let b = Node::start(Arc::new(fabric.host("h2")), &address(2), spec(2, ONE)).await;
-        b.transport.set_peers(&BTreeMap::from([(NodeId(1), address(1))]));
-        let (presented, to) = (Spec::node(1).presented(), Some(NodeId(2)));
-        let hello = Message::Hello(Hello { purpose: Purpose::Requests, to, presented });
-        let send = async |kind: Kind, token: Token| {
-            let mut stream = fabric.host("h1").connect(&address(2)).await.unwrap();
-            hello::send(&mut stream.writer, &hello).await.unwrap();
-            let mut transcript = Transcript::new(&token);
+        let fabric = SimNetwork::new(45);
+        let b =
+            EchoTransportNode::start(Arc::new(fabric.host_network("h2")), &node_address(2), spec_with_token(2, ONE))
+                .await;
+        b.transport.set_peers(&BTreeMap::from([(NodeId(1), node_address(1))]));
+        let (info, to) = (TestTransportSpec::for_node(1).handshake_info(), Some(NodeId(2)));
+        let hello = HandshakeMessage::Hello(HandshakeHello { purpose: ConnectionPurpose::Requests, to, info });
+        let send = async |kind: PeerRequestKind, token: ClusterToken| {
+            let mut stream = fabric.host_network("h1").connect(&node_address(2)).await.unwrap();
+            hello::send_message(&mut stream.writer, &hello).await.unwrap();
+            let mut transcript = HandshakeTranscript::new(&token);
             transcript.add(&hello);
-            transcript.add(&hello::receive(&mut stream.reader).await.unwrap());
-            let proof = transcript.prove([7; 32]).encode();
+            transcript.add(&hello::receive_message(&mut stream.reader).await.unwrap());
+            let proof = transcript.dialler_proof([7; 32]).encode();
             let request = [&proof[..], &[0, 0, 0, 17, kind as u8], &[0; 16]].concat();
             stream.writer.write_all(&request).await.unwrap();
-            (hello::receive(&mut stream.reader).await.unwrap(), stream)
+            (hello::receive_message(&mut stream.reader).await.unwrap(), stream)
         };
-        for kind in Kind::ALL {
-            for wrong in [Token::default(), token(OTHER)] {
-                let (answer, mut stream) = send(kind, wrong).await;
-                assert!(matches!(answer, Message::Refusal(_)), "{kind:?}: {answer:?}");
+        for kind in PeerRequestKind::ALL {
+            for wrong in [ClusterToken::default(), test_token(OTHER)] {
+                let (response, mut stream) = send(kind, wrong).await;
+                assert!(matches!(response, HandshakeMessage::Refusal(_)), "{kind:?}: {response:?}");
                 assert!(stream.reader.read_u8().await.is_err(), "{kind:?} was answered");
             }
         }
-        assert_eq!((b.asked().len(), b.exchanges.lock().unwrap().len()), (0, 0));
-        let _open = send(Kind::Forward, token(ONE)).await;
-        wait(|| b.asked().len() == 1).await;
+        assert_eq!((b.received_requests().len(), b.exchanges.lock().unwrap().len()), (0, 0));
+        let _open = send(PeerRequestKind::Forward, test_token(ONE)).await;
+        wait_until(|| b.received_requests().len() == 1).await;
     })
     .await;
 }

@@ -8,11 +8,10 @@ use rand::{Rng, RngExt, SeedableRng};
 use rustix::io::Errno;
 
 use super::*;
-use crate::sys::disk::sim::{Refused, Tearing};
+use crate::sys::disk::sim::{SimDiskRefusal, TornWriteMode};
 
-/// What one group should hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Expected {
+struct ExpectedGroupLog {
     vote: Option<Vote>,
     committed: Option<LogPosition>,
     purged: Option<LogPosition>,
@@ -21,20 +20,20 @@ struct Expected {
     entries: BTreeMap<u64, LogEntry>,
 }
 
-impl Expected {
-    fn next(&self) -> u64 {
+impl ExpectedGroupLog {
+    fn next_index(&self) -> u64 {
         let last = self.entries.keys().next_back().copied();
         last.or(self.purged.map(|at| at.index)).map_or(0, |last| last + 1)
     }
 
-    fn unpurged(&self) -> Vec<LogEntry> {
+    fn unpurged_entries(&self) -> Vec<LogEntry> {
         let from = self.purged.map_or(0, |at| at.index + 1);
         self.entries.range(from..).map(|(_, entry)| entry.clone()).collect()
     }
 
-    fn state(&self) -> GroupState {
+    fn state(&self) -> GroupLogStatus {
         let last = self.entries.values().next_back().map(|entry| entry.position);
-        GroupState {
+        GroupLogStatus {
             purged: self.purged,
             last: last.max(self.purged),
             vote: self.vote,
@@ -44,27 +43,27 @@ impl Expected {
     }
 }
 
-type World = BTreeMap<GroupId, Expected>;
+type ExpectedGroupLogs = BTreeMap<GroupId, ExpectedGroupLog>;
 
 /// The visible state of each group.
-type Shown = Vec<(GroupState, Vec<LogEntry>)>;
+type ObservedGroupLogs = Vec<(GroupLogStatus, Vec<LogEntry>)>;
 
-fn show(wal: &Wal) -> std::io::Result<Shown> {
-    let logs = (0..GROUPS).map(|number| wal.group(group(number)));
-    logs.map(|log| Ok((log.state(), log.read(0..u64::MAX)?))).collect()
+fn observe_groups(wal: &Wal) -> std::io::Result<ObservedGroupLogs> {
+    let logs = (0..GROUPS).map(|number| wal.group_log(group_id(number)));
+    logs.map(|log| Ok((log.state(), log.try_entries_in(0..u64::MAX)?))).collect()
 }
 
-fn matches(shown: &Shown, world: &World) -> bool {
-    let nothing = Expected::default();
+fn matches_expected(shown: &ObservedGroupLogs, world: &ExpectedGroupLogs) -> bool {
+    let nothing = ExpectedGroupLog::default();
     shown.iter().zip(0..).all(|((state, entries), number)| {
-        let expected = world.get(&group(number)).unwrap_or(&nothing);
-        *state == expected.state() && *entries == expected.unpurged()
+        let expected = world.get(&group_id(number)).unwrap_or(&nothing);
+        *state == expected.state() && *entries == expected.unpurged_entries()
     })
 }
 
 const GROUPS: u32 = 3;
 
-struct Run {
+struct WalCrashSimulation {
     rng: Xoshiro256PlusPlus,
     disk: SimDisk,
     garbage: bool,
@@ -72,45 +71,45 @@ struct Run {
     boot: u64,
     term: u64,
     /// What the groups held after each change since the last start.
-    worlds: Vec<World>,
+    worlds: Vec<ExpectedGroupLogs>,
     /// How many of the changes are durable for sure.
     durable: Arc<AtomicUsize>,
 }
 
-impl Run {
+impl WalCrashSimulation {
     fn new(seed: u64) -> Self {
         let disk = SimDisk::new(seed);
         let garbage = seed.is_multiple_of(3);
         if garbage {
-            disk.set_tearing(Tearing::Garbage);
+            disk.set_tearing(TornWriteMode::Garbage);
         }
         let rng = Xoshiro256PlusPlus::seed_from_u64(seed);
-        let (worlds, durable) = (vec![World::new()], Arc::default());
+        let (worlds, durable) = (vec![ExpectedGroupLogs::new()], Arc::default());
         // In half of the runs hardly an entry stays in memory.
         let memory_bytes_max = if seed.is_multiple_of(2) { 6_000 } else { SMALL.memory_bytes_max };
         let config = WalConfig { memory_bytes_max, ..SMALL };
         Self { rng, disk, garbage, config, boot: 0, term: 1, worlds, durable }
     }
 
-    fn chance(&mut self, one_in: u32) -> bool {
+    fn one_in(&mut self, one_in: u32) -> bool {
         self.rng.random_range(0..one_in) == 0
     }
 
     /// Starts the node, retrying after crashes during startup, and reads its state.
-    fn start(&mut self) -> (Node, Shown) {
+    fn start(&mut self) -> (RunningWal, ObservedGroupLogs) {
         loop {
             self.boot += 1;
-            if self.chance(2) {
+            if self.one_in(2) {
                 self.disk.die_after(self.rng.random_range(1..12));
             }
             // The node that dies in its first start has no identity and starts anew.
             let first = self.boot == 1 || self.worlds.len() == 1 && self.worlds[0].is_empty();
-            let start = if first && !self.founded() { Start::First } else { Start::Again };
-            match open(&place(&self.disk, self.boot), start, self.config) {
-                Ok((wal, writer)) => match show(&wal) {
+            let start = if first && !self.has_started_before() { WalOpenMode::Create } else { WalOpenMode::Reopen };
+            match open_wal(&test_location(&self.disk, self.boot), start, self.config) {
+                Ok((wal, writer)) => match observe_groups(&wal) {
                     Ok(shown) => {
                         let writer = spawn(writer.run_task(|| Duration::from_millis(1)));
-                        return (Node { wal, writer }, shown);
+                        return (RunningWal { wal, writer }, shown);
                     }
                     Err(error) => {
                         assert!(self.is_dead(), "it cannot be read: {error}");
@@ -128,39 +127,38 @@ impl Run {
         self.disk.list(Path::new(LOG)).is_err()
     }
 
-    /// Returns whether a first start has succeeded before.
-    fn founded(&self) -> bool {
+    fn has_started_before(&self) -> bool {
         self.term > 1
     }
 
     /// Makes the disk refuse new data for a while.
-    fn refuse(&mut self) {
-        let refused = [Refused::Files, Refused::Changes][self.rng.random_range(0..2)];
-        self.disk.refuse(refused(Errno::NOSPC.raw_os_error()));
+    fn refuse_disk_writes(&mut self) {
+        let refused = [SimDiskRefusal::FileCreation, SimDiskRefusal::Changes][self.rng.random_range(0..2)];
+        self.disk.set_refusal(refused(Errno::NOSPC.raw_os_error()));
         let (disk, ms) = (self.disk.clone(), self.rng.random_range(0..300));
         drop(spawn(async move {
             tokio::time::sleep(Duration::from_millis(ms)).await;
-            disk.refuse(Refused::Nothing);
+            disk.set_refusal(SimDiskRefusal::Nothing);
         }));
     }
 
     fn crash(&mut self, opening: bool) {
-        self.disk.refuse(Refused::Nothing);
+        self.disk.set_refusal(SimDiskRefusal::Nothing);
         // A unit that is rewritten with the same bytes may also turn to garbage; that is the one fault that recovery
         // cannot survive (see the log's module docs).
-        if self.chance(2) || opening && self.garbage {
-            self.disk.kill();
+        if self.one_in(2) || opening && self.garbage {
+            self.disk.kill_process();
         } else {
             self.disk.power_cut();
         }
     }
 
     /// Compares what was found with what may be there, and goes on from it.
-    fn check(&mut self, shown: &Shown) {
+    fn check_recovered(&mut self, shown: &ObservedGroupLogs) {
         let durable = self.durable.load(Ordering::Relaxed);
-        let found = (durable..self.worlds.len()).rev().find(|&n| matches(shown, &self.worlds[n]));
+        let found = (durable..self.worlds.len()).rev().find(|&n| matches_expected(shown, &self.worlds[n]));
         let Some(n) = found else {
-            let lost = (0..durable).rev().find(|&n| matches(shown, &self.worlds[n]));
+            let lost = (0..durable).rev().find(|&n| matches_expected(shown, &self.worlds[n]));
             panic!("{durable} of {} are durable, found {lost:?}", self.worlds.len() - 1);
         };
         self.worlds = vec![self.worlds[n].clone()];
@@ -169,52 +167,52 @@ impl Run {
     }
 
     /// Makes one random change. Returns whether the log still runs.
-    async fn change(&mut self, wal: &Wal) -> bool {
-        let id = group(self.rng.random_range(0..GROUPS));
-        let log = wal.group(id);
+    async fn apply_random_change(&mut self, wal: &Wal) -> bool {
+        let id = group_id(self.rng.random_range(0..GROUPS));
+        let log = wal.group_log(id);
         let mut world = self.worlds.last().expect("there is one").clone();
         let expected = world.entry(id).or_default();
         let (n, durable) = (self.worlds.len(), Arc::clone(&self.durable));
-        let done: Done = Box::new(move || {
+        let done: SyncCallback = Box::new(move || {
             durable.fetch_max(n, Ordering::Relaxed);
         });
         let first = expected.purged.map_or(0, |at| at.index + 1);
         let result = match self.rng.random_range(0..20) {
             0..9 => {
-                let entries = self.entries(expected.next());
+                let entries = self.random_entries(expected.next_index());
                 expected.entries.extend(entries.iter().map(|e| (e.position.index, e.clone())));
                 log.append(entries, done).await
             }
-            9 | 10 if first < expected.next() => {
-                let next = self.rng.random_range(first..expected.next());
+            9 | 10 if first < expected.next_index() => {
+                let next = self.rng.random_range(first..expected.next_index());
                 self.term += 1;
                 expected.entries.retain(|index, _| *index < next);
                 log.truncate_after(next.checked_sub(1)).await
             }
-            11..14 if first < expected.next() => {
-                let index = self.rng.random_range(first..expected.next());
+            11..14 if first < expected.next_index() => {
+                let index = self.rng.random_range(first..expected.next_index());
                 expected.purged = Some(expected.entries[&index].position);
                 log.purge(expected.entries[&index].position).await
             }
             14 | 15 if expected.purged.is_some() => {
                 expected.floor = expected.floor.max(expected.purged);
-                log.raise_floor(expected.purged.expect("just seen")).await
+                log.raise_retention_floor(expected.purged.expect("just seen")).await
             }
             16 => {
-                expected.vote = Some(vote(self.term));
-                log.save_vote(vote(self.term), done).await
+                expected.vote = Some(vote_in_term(self.term));
+                log.save_vote(vote_in_term(self.term), done).await
             }
             17 => {
                 expected.committed = expected.state().last;
                 log.save_committed(expected.committed).await
             }
-            18 if self.chance(4) => {
-                let upto = at(self.term, expected.next() + 5);
+            18 if self.one_in(4) => {
+                let upto = log_position(self.term, expected.next_index() + 5);
                 (expected.purged, expected.entries) = (Some(upto), BTreeMap::new());
                 log.purge(upto).await
             }
-            19 if self.chance(8) => {
-                *expected = Expected { vote: expected.vote, ..Expected::default() };
+            19 if self.one_in(8) => {
+                *expected = ExpectedGroupLog { vote: expected.vote, ..ExpectedGroupLog::default() };
                 wal.drop_group(id).await
             }
             _ => Ok(()),
@@ -223,25 +221,25 @@ impl Run {
         result.is_ok()
     }
 
-    fn entries(&mut self, next: u64) -> Vec<LogEntry> {
+    fn random_entries(&mut self, next: u64) -> Vec<LogEntry> {
         let count = self.rng.random_range(1..4);
         let mut entries = Vec::new();
         for index in next..next + count {
             let mut bytes = vec![0; self.rng.random_range(0..2_500)];
             self.rng.fill_bytes(&mut bytes);
             let payload = match self.rng.random_range(0..6) {
-                0 => Payload::Blank,
-                1 => Payload::Membership(bytes.into()),
-                _ => Payload::Normal(bytes.into()),
+                0 => WalEntryPayload::Blank,
+                1 => WalEntryPayload::Membership(bytes.into()),
+                _ => WalEntryPayload::Normal(bytes.into()),
             };
-            entries.push(LogEntry { position: at(self.term, index), payload });
+            entries.push(LogEntry { position: log_position(self.term, index), payload });
         }
         entries
     }
 
     /// Starts a group from an older snapshot, as if the newest did not verify.
-    async fn start_from(&mut self, wal: &Wal) -> bool {
-        let id = group(self.rng.random_range(0..GROUPS));
+    async fn start_from_older_snapshot(&mut self, wal: &Wal) -> bool {
+        let id = group_id(self.rng.random_range(0..GROUPS));
         let mut world = self.worlds.last().expect("there is one").clone();
         let expected = world.entry(id).or_default();
         let Some(purged) = expected.purged else { return true };
@@ -249,23 +247,23 @@ impl Run {
         let Some(snapshot) = expected.entries.get(&oldest.index).map(|e| e.position) else {
             return true;
         };
-        let log = wal.group(id);
-        assert!(log.follows(Some(snapshot)), "the floor is kept: {id} {expected:?}");
+        let log = wal.group_log(id);
+        assert!(log.continues_after(Some(snapshot)), "the floor is kept: {id} {expected:?}");
         expected.purged = Some(snapshot);
-        if log.start_from(Some(snapshot)).await.is_err() {
+        if log.start_from_snapshot(Some(snapshot)).await.is_err() {
             return false;
         }
         self.worlds.push(world);
-        self.read(wal, id, 0..u64::MAX)
+        self.check_read(wal, id, 0..u64::MAX)
     }
 
     /// Reads entries of a group, which must be those that were written last. Returns whether the log
     /// still runs.
-    fn read(&self, wal: &Wal, id: GroupId, range: Range<u64>) -> bool {
+    fn check_read(&self, wal: &Wal, id: GroupId, range: Range<u64>) -> bool {
         let world = self.worlds.last().expect("there is one");
-        let mut expected = world.get(&id).map(Expected::unpurged).unwrap_or_default();
+        let mut expected = world.get(&id).map(ExpectedGroupLog::unpurged_entries).unwrap_or_default();
         expected.retain(|entry| range.contains(&entry.position.index));
-        match wal.group(id).read(range.clone()) {
+        match wal.group_log(id).try_entries_in(range.clone()) {
             Ok(found) => {
                 assert_eq!(found, expected, "{id} {range:?}");
                 true
@@ -277,33 +275,33 @@ impl Run {
         }
     }
 
-    async fn live(&mut self) {
+    async fn run_until_crash(&mut self) {
         let (node, shown) = self.start();
-        self.check(&shown);
-        let mut alive = !self.chance(3) || self.start_from(&node.wal).await;
-        if self.chance(2) {
+        self.check_recovered(&shown);
+        let mut alive = !self.one_in(3) || self.start_from_older_snapshot(&node.wal).await;
+        if self.one_in(2) {
             self.disk.die_after(self.rng.random_range(1..80));
         }
         for _ in 0..self.rng.random_range(0..60) {
             if !alive {
                 break;
             }
-            if self.chance(40) {
-                self.refuse();
+            if self.one_in(40) {
+                self.refuse_disk_writes();
             }
-            alive = self.change(&node.wal).await;
-            if self.chance(3) {
+            alive = self.apply_random_change(&node.wal).await;
+            if self.one_in(3) {
                 let us = self.rng.random_range(0..2_000);
                 tokio::time::sleep(Duration::from_micros(us)).await;
             }
-            if alive && self.chance(3) {
-                let id = group(self.rng.random_range(0..GROUPS));
+            if alive && self.one_in(3) {
+                let id = group_id(self.rng.random_range(0..GROUPS));
                 let from = self.rng.random_range(0..60);
                 let range = from..from + self.rng.random_range(0..20);
-                alive = self.read(&node.wal, id, range);
+                alive = self.check_read(&node.wal, id, range);
             }
         }
-        if alive && self.chance(6) {
+        if alive && self.one_in(6) {
             node.wal.close().await;
             let stopped = node.writer.await.expect("no panic").is_ok();
             if stopped {
@@ -321,13 +319,13 @@ impl Run {
 }
 
 #[test]
-fn nothing_durable_is_lost_and_nothing_else_comes_back() {
-    for seed in 0..crate::rounds(80) {
+fn crashes_lose_nothing_durable_and_resurrect_nothing() {
+    for seed in 0..crate::test_rounds(80) {
         let run = std::panic::AssertUnwindSafe(|| {
-            run(seed, async {
-                let mut run = Run::new(seed);
+            run_with_paused_time(seed, async {
+                let mut run = WalCrashSimulation::new(seed);
                 for _ in 0..10 {
-                    run.live().await;
+                    run.run_until_crash().await;
                 }
             });
         });

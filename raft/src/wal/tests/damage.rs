@@ -1,10 +1,9 @@
 //! Damage to durable data must be detected; unsynced data may be torn in any way.
 
-use super::super::batch::{BLOCK_BYTES, HEADER_BYTES, Header};
+use super::super::batch::{BLOCK_BYTES, HEADER_BYTES, WalBatchHeader};
 use super::*;
 
-/// Returns the bytes of a file.
-fn read(disk: &SimDisk, path: &Path) -> Vec<u8> {
+fn read_file(disk: &SimDisk, path: &Path) -> Vec<u8> {
     let file = disk.open(path).expect("it is there");
     let len = usize::try_from(file.len_bytes().expect("it has a length")).expect("a small file");
     let mut bytes = vec![0; len];
@@ -13,12 +12,12 @@ fn read(disk: &SimDisk, path: &Path) -> Vec<u8> {
 }
 
 /// Returns the files, offsets and lengths (without padding) of all batches, in their order.
-fn batches(disk: &SimDisk) -> Vec<(PathBuf, u64, u64)> {
+fn batch_locations(disk: &SimDisk) -> Vec<(PathBuf, u64, u64)> {
     let mut found = Vec::new();
-    for path in files(disk) {
-        let bytes = read(disk, &path);
+    for path in segment_files(disk) {
+        let bytes = read_file(disk, &path);
         for offset in (0..bytes.len()).step_by(BLOCK_BYTES) {
-            if let Some(header) = Header::read(&bytes[offset..]) {
+            if let Some(header) = WalBatchHeader::parse_unverified(&bytes[offset..]) {
                 let len = HEADER_BYTES as u64 + u64::from(header.len);
                 found.push((header.sequence, path.clone(), offset as u64, len));
             }
@@ -31,31 +30,31 @@ fn batches(disk: &SimDisk) -> Vec<(PathBuf, u64, u64)> {
 /// A log of two segments and two groups, stopped cleanly.
 async fn small_log() -> SimDisk {
     let disk = SimDisk::new(11);
-    let node = start(&disk, 1, SMALL).expect("it opens");
+    let node = start_wal(&disk, 1, SMALL).expect("it opens");
     for index in 0..6 {
-        append(&node.group(1), vec![large(1, index, 3_000)]).await;
-        append(&node.group(2), vec![entry(1, index, "small")]).await;
+        append_durably(&node.group_log(1), vec![sized_entry(1, index, 3_000)]).await;
+        append_durably(&node.group_log(2), vec![text_entry(1, index, "small")]).await;
     }
-    node.group(1).purge(at(1, 2)).await.expect("it runs");
+    node.group_log(1).purge(log_position(1, 2)).await.expect("it runs");
     node.stop().await;
-    disk.kill();
+    disk.kill_process();
     disk
 }
 
 /// Returns whether the log holds all of [`small_log`].
-fn is_whole(wal: &Wal) -> bool {
-    wal.group(group(1)).all(0..9).len() == 3 && wal.group(group(2)).all(0..9).len() == 6
+fn has_all_entries(wal: &Wal) -> bool {
+    wal.group_log(group_id(1)).entries_in(0..9).len() == 3 && wal.group_log(group_id(2)).entries_in(0..9).len() == 6
 }
 
-fn open_again(disk: &SimDisk) -> Result<Wal, WalError> {
-    open(&place(disk, 2), Start::Again, SMALL).map(|(wal, _)| wal)
+fn reopen(disk: &SimDisk) -> Result<Wal, WalError> {
+    open_wal(&test_location(disk, 2), WalOpenMode::Reopen, SMALL).map(|(wal, _)| wal)
 }
 
 #[test]
-fn no_flipped_bit_goes_unseen() {
-    run(11, async {
+fn every_flipped_bit_is_detected() {
+    run_with_paused_time(11, async {
         let mut disk = small_log().await;
-        let all = batches(&disk);
+        let all = batch_locations(&disk);
         assert!(14 < all.len() && all.iter().any(|(path, ..)| *path != all[0].0), "{all:?}");
         let (mut refused, mut whole) = (0, 0);
         for (i, (path, offset, len)) in all.iter().enumerate() {
@@ -63,11 +62,11 @@ fn no_flipped_bit_goes_unseen() {
             let bytes = (0..*len).step_by(step).chain([*len, BLOCK_BYTES as u64 - 1]);
             for byte in bytes {
                 disk.flip_bit(path, offset + byte).expect("it is there");
-                match open_again(&disk) {
+                match reopen(&disk) {
                     Ok(wal) => {
                         // Padding does not matter, nor does the last marker: everything before it is intact.
                         assert!(*len <= byte || i + 1 == all.len(), "batch {i} byte {byte}");
-                        assert!(is_whole(&wal), "batch {i} byte {byte}");
+                        assert!(has_all_entries(&wal), "batch {i} byte {byte}");
                         whole += 1;
                         disk = small_log().await;
                     }
@@ -80,52 +79,52 @@ fn no_flipped_bit_goes_unseen() {
                 }
             }
         }
-        assert!(is_whole(&open_again(&disk).expect("refusals changed nothing")));
+        assert!(has_all_entries(&reopen(&disk).expect("refusals changed nothing")));
         println!("{refused} refused, {whole} whole");
     });
 }
 
 #[test]
-fn no_cut_goes_unseen() {
-    run(12, async {
+fn every_file_truncation_is_detected() {
+    run_with_paused_time(12, async {
         let mut disk = small_log().await;
-        let all = batches(&disk);
+        let all = batch_locations(&disk);
         let last = all.last().expect("there is one").0.clone();
         for path in [&all[0].0, &last] {
             for len in (600..SMALL.segment_bytes).step_by(509) {
                 disk.truncate(path, len).expect("it is there");
-                assert!(matches!(open_again(&disk), Err(WalError::Damaged { .. })), "cut to {len}");
+                assert!(matches!(reopen(&disk), Err(WalError::Damaged { .. })), "cut to {len}");
                 disk = small_log().await;
             }
         }
         disk.remove_file(&all[0].0).expect("it is there");
-        let refused = open_again(&disk).expect_err("it is needed");
+        let refused = reopen(&disk).expect_err("it is needed");
         assert!(refused.to_string().contains("segment 1 is missing"), "{refused}");
         disk.remove_file(&last).expect("it is there");
-        assert!(open_again(&disk).is_err(), "an identity without a log");
+        assert!(reopen(&disk).is_err(), "an identity without a log");
     });
 }
 
 #[test]
-fn a_torn_tail_that_was_not_synced_starts() {
-    run(13, async {
+fn an_unsynced_torn_tail_is_recovered() {
+    run_with_paused_time(13, async {
         for count in 0..600 {
             let disk = SimDisk::new(13);
-            let node = start(&disk, 1, SMALL).expect("it opens");
-            append(&node.group(1), vec![entry(1, 0, "durable")]).await;
+            let node = start_wal(&disk, 1, SMALL).expect("it opens");
+            append_durably(&node.group_log(1), vec![text_entry(1, 0, "durable")]).await;
             tokio::time::sleep(Duration::from_millis(1)).await;
-            let before = batches(&disk).len();
+            let before = batch_locations(&disk).len();
             let never = Box::new(|| unreachable!("it is never synced"));
-            node.group(1).append(vec![large(1, 1, 400)], never).await.expect("it runs");
+            node.group_log(1).append(vec![sized_entry(1, 1, 400)], never).await.expect("it runs");
             tokio::task::yield_now().await;
-            let all = batches(&disk);
+            let all = batch_locations(&disk);
             assert_eq!(all.len(), before + 1, "written");
             node.kill(&disk).await;
             let (path, offset, len) = all.last().expect("it was written");
             assert!(500 < *len && *len < 600, "{len}");
             disk.flip_bit(path, offset + count).expect("it is there");
-            let wal = open_again(&disk).expect("it was not synced");
-            let found = wal.group(group(1)).all(0..9).len();
+            let wal = reopen(&disk).expect("it was not synced");
+            let found = wal.group_log(group_id(1)).entries_in(0..9).len();
             assert_eq!(found, if count < *len { 1 } else { 2 }, "byte {count}");
         }
     });
@@ -133,90 +132,90 @@ fn a_torn_tail_that_was_not_synced_starts() {
 
 #[test]
 fn another_directorys_log_is_refused() {
-    run(14, async {
+    run_with_paused_time(14, async {
         let disk = small_log().await;
-        let other = Place { id: DirectoryId(0xd2), ..place(&disk, 2) };
-        let refused = open(&other, Start::Again, SMALL).expect_err("it is not its own");
+        let other = WalLocation { id: DirectoryId(0xd2), ..test_location(&disk, 2) };
+        let refused = open_wal(&other, WalOpenMode::Reopen, SMALL).expect_err("it is not its own");
         assert!(matches!(refused, WalError::Foreign { found: ID, .. }), "{refused}");
-        assert!(is_whole(&open_again(&disk).expect("nothing was changed")));
+        assert!(has_all_entries(&reopen(&disk).expect("nothing was changed")));
     });
 }
 
 #[test]
 fn a_copied_segment_is_refused() {
-    run(15, async {
+    run_with_paused_time(15, async {
         let disk = small_log().await;
-        let bytes = read(&disk, &files(&disk)[0]);
+        let bytes = read_file(&disk, &segment_files(&disk)[0]);
         let copy = disk.create(&Path::new(LOG).join("copy")).expect("there is room");
         copy.write_at(&bytes, 0).expect("there is room");
-        let refused = open_again(&disk).expect_err("which is right?");
+        let refused = reopen(&disk).expect_err("which is right?");
         assert!(refused.to_string().contains("two files"), "{refused}");
     });
 }
 
 #[test]
 fn an_older_identity_is_refused() {
-    run(16, async {
+    run_with_paused_time(16, async {
         let disk = small_log().await;
-        let refused = open(&place(&disk, 1), Start::Again, SMALL).expect_err("it was used before");
+        let refused = open_wal(&test_location(&disk, 1), WalOpenMode::Reopen, SMALL).expect_err("it was used before");
         assert!(matches!(refused, WalError::Restored { .. }), "{refused}");
-        assert!(is_whole(&open_again(&disk).expect("nothing was changed")));
+        assert!(has_all_entries(&reopen(&disk).expect("nothing was changed")));
     });
 }
 
 #[test]
-fn a_first_start_erases_nothing_but_a_first_head() {
-    run(17, async {
+fn a_first_start_never_erases_a_used_log() {
+    run_with_paused_time(17, async {
         let disk = small_log().await;
-        let refused = open(&place(&disk, 2), Start::First, SMALL).expect_err("it was in use");
+        let refused = open_wal(&test_location(&disk, 2), WalOpenMode::Create, SMALL).expect_err("it was in use");
         assert!(matches!(refused, WalError::Orphaned { .. }), "{refused}");
-        assert!(is_whole(&open_again(&disk).expect("nothing was changed")));
+        assert!(has_all_entries(&reopen(&disk).expect("nothing was changed")));
 
         let disk = SimDisk::new(17);
         for _ in 0..3 {
-            open(&place(&disk, 1), Start::First, SMALL).expect("it holds only its first head");
-            disk.kill();
+            open_wal(&test_location(&disk, 1), WalOpenMode::Create, SMALL).expect("it holds only its first head");
+            disk.kill_process();
         }
-        let node = start(&disk, 1, SMALL).expect("it holds only its first head");
-        append(&node.group(1), vec![entry(1, 0, "in use")]).await;
+        let node = start_wal(&disk, 1, SMALL).expect("it holds only its first head");
+        append_durably(&node.group_log(1), vec![text_entry(1, 0, "in use")]).await;
         node.kill(&disk).await;
-        let refused = start(&disk, 1, SMALL).map(drop).expect_err("it is in use");
+        let refused = start_wal(&disk, 1, SMALL).map(drop).expect_err("it is in use");
         assert!(matches!(refused, WalError::Orphaned { .. }), "{refused}");
     });
 }
 
 #[test]
-fn no_log_under_an_identity_is_refused() {
+fn a_missing_log_with_an_identity_is_refused() {
     let disk = SimDisk::new(18);
     disk.create_dir_all(Path::new(LOG)).expect("there is room");
-    let refused = open_again(&disk).map(drop).expect_err("it is gone");
+    let refused = reopen(&disk).map(drop).expect_err("it is gone");
     assert!(refused.to_string().contains("no segment has a valid header"), "{refused}");
 }
 
 #[test]
 fn a_newer_format_is_refused() {
-    run(19, async {
+    run_with_paused_time(19, async {
         let disk = small_log().await;
-        let path = files(&disk)[0].clone();
+        let path = segment_files(&disk)[0].clone();
         let file = disk.open(&path).expect("it is there");
         file.write_at(&[2], 7).expect("there is room");
-        let refused = open_again(&disk).map(drop).expect_err("it is unknown");
+        let refused = reopen(&disk).map(drop).expect_err("it is unknown");
         assert!(matches!(refused, WalError::Version { found: 2, .. }), "{refused}");
     });
 }
 
 #[test]
-fn a_value_that_imitates_a_batch_stays_a_value() {
-    run(20, async {
+fn a_value_that_imitates_a_batch_is_not_recovered_as_one() {
+    run_with_paused_time(20, async {
         // A forger knows everything but the secret: the directory's id, the segment and the block
         // that the value will lie at. It claims that very much was synced.
         let disk = SimDisk::new(20);
-        let node = start(&disk, 1, SMALL).expect("it opens");
-        append(&node.group(1), vec![entry(1, 0, "model")]).await;
+        let node = start_wal(&disk, 1, SMALL).expect("it opens");
+        append_durably(&node.group_log(1), vec![text_entry(1, 0, "model")]).await;
         tokio::time::sleep(Duration::from_millis(1)).await;
-        let (path, marker, _) = batches(&disk).last().expect("a marker").clone();
+        let (path, marker, _) = batch_locations(&disk).last().expect("a marker").clone();
         let marker = usize::try_from(marker).expect("a small file");
-        let mut forged = read(&disk, &path)[marker..marker + HEADER_BYTES].to_vec();
+        let mut forged = read_file(&disk, &path)[marker..marker + HEADER_BYTES].to_vec();
         let block = marker + 2 * BLOCK_BYTES;
         forged[32..40].copy_from_slice(&(block as u64).to_le_bytes());
         forged[56..64].copy_from_slice(&u64::MAX.to_le_bytes());
@@ -225,11 +224,11 @@ fn a_value_that_imitates_a_batch_stays_a_value() {
         // Before the value come the header, the record's 21 bytes and the entry's 21.
         let mut value = vec![0; BLOCK_BYTES - HEADER_BYTES - 42];
         value.extend_from_slice(&forged);
-        let payload = Payload::Normal(Bytes::from(value));
-        append(&node.group(1), vec![LogEntry { position: at(1, 1), payload }]).await;
-        assert_eq!(read(&disk, &path)[block..block + HEADER_BYTES], forged, "as it aimed");
-        let held = node.group(1).all(0..99);
+        let payload = WalEntryPayload::Normal(Bytes::from(value));
+        append_durably(&node.group_log(1), vec![LogEntry { position: log_position(1, 1), payload }]).await;
+        assert_eq!(read_file(&disk, &path)[block..block + HEADER_BYTES], forged, "as it aimed");
+        let held = node.group_log(1).entries_in(0..99);
         node.kill(&disk).await;
-        assert_eq!(open_again(&disk).expect("it is whole").group(group(1)).all(0..99), held);
+        assert_eq!(reopen(&disk).expect("it is whole").group_log(group_id(1)).entries_in(0..99), held);
     });
 }

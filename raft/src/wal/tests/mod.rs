@@ -1,10 +1,10 @@
 //! Tests of the log, on a simulated disk that loses unsynced data.
 
-mod bounds;
 mod crash;
 mod damage;
 mod format;
 mod handles;
+mod limits;
 mod model;
 mod reading;
 
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use steadfast_codec::types::{Boot, DirectoryId, GroupId, ReplicaId, Sequence, ShardId, Term};
+use steadfast_codec::types::{BootNumber, DirectoryId, GroupId, LeaderTerm, ReplicaId, ShardId, WalSequence};
 
 use super::*;
 use crate::sys::disk::{Disk, SimDisk};
@@ -27,31 +27,30 @@ const LOG: &str = "/log";
 /// Its directory id.
 const ID: DirectoryId = DirectoryId(0xd1);
 /// A log of small segments: sixteen blocks each.
-const SMALL: WalConfig =
-    WalConfig { segment_bytes: 64 << 10, segments_max: 3, memory_bytes_max: 1 << 20 };
+const SMALL: WalConfig = WalConfig { segment_bytes: 64 << 10, segments_max: 3, memory_bytes_max: 1 << 20 };
 
-fn place(disk: &SimDisk, boot: u64) -> Place {
+fn test_location(disk: &SimDisk, boot: u64) -> WalLocation {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    Place { disk, directory: PathBuf::from(LOG), id: ID, boot: Boot(boot) }
+    WalLocation { disk, directory: PathBuf::from(LOG), id: ID, boot: BootNumber(boot) }
 }
 
 /// A log that is open, and its writer.
-struct Node {
+struct RunningWal {
     wal: Wal,
     writer: Task<std::io::Result<()>>,
 }
 
 /// Opens the log and runs its writer. Call it under [`with_seed`].
-fn start(disk: &SimDisk, boot: u64, config: WalConfig) -> Result<Node, WalError> {
-    let start = if boot == 1 { Start::First } else { Start::Again };
-    let (wal, writer) = open(&place(disk, boot), start, config)?;
+fn start_wal(disk: &SimDisk, boot: u64, config: WalConfig) -> Result<RunningWal, WalError> {
+    let start = if boot == 1 { WalOpenMode::Create } else { WalOpenMode::Reopen };
+    let (wal, writer) = open_wal(&test_location(disk, boot), start, config)?;
     let writer = spawn(writer.run_task(|| Duration::from_millis(1)));
-    Ok(Node { wal, writer })
+    Ok(RunningWal { wal, writer })
 }
 
-impl Node {
-    fn group(&self, shard: u32) -> GroupLog {
-        self.wal.group(group(shard))
+impl RunningWal {
+    fn group_log(&self, shard: u32) -> GroupLog {
+        self.wal.group_log(group_id(shard))
     }
 
     /// Stops cleanly.
@@ -64,17 +63,17 @@ impl Node {
     async fn kill(self, disk: &SimDisk) {
         self.writer.abort();
         assert!(self.writer.await.is_err_and(|error| error.is_cancelled()), "it was running");
-        disk.kill();
+        disk.kill_process();
     }
 }
 
 impl GroupLog {
     /// Returns all entries in `range`, on a disk whose calls take no time.
-    pub(crate) fn all(&self, range: Range<u64>) -> Vec<LogEntry> {
-        self.read(range).expect("the disk works")
+    pub(crate) fn entries_in(&self, range: Range<u64>) -> Vec<LogEntry> {
+        self.try_entries_in(range).expect("the disk works")
     }
 
-    fn read(&self, mut range: Range<u64>) -> std::io::Result<Vec<LogEntry>> {
+    fn try_entries_in(&self, mut range: Range<u64>) -> std::io::Result<Vec<LogEntry>> {
         let mut all = Vec::new();
         loop {
             let piece = self.entries(range.clone(), 2_000).now_or_never().expect("nobody waits")?;
@@ -85,33 +84,33 @@ impl GroupLog {
     }
 }
 
-fn group(shard: u32) -> GroupId {
-    GroupId::first(ShardId(shard))
+fn group_id(shard: u32) -> GroupId {
+    GroupId::first_attempt(ShardId(shard))
 }
 
-fn at(term: u64, index: u64) -> LogPosition {
-    LogPosition { term: Term { number: term, leader: ReplicaId(1 << 32 | 1) }, index }
+fn log_position(term: u64, index: u64) -> LogPosition {
+    LogPosition { term: LeaderTerm { number: term, leader: ReplicaId(1 << 32 | 1) }, index }
 }
 
-fn entry(term: u64, index: u64, text: &str) -> LogEntry {
-    let payload = Payload::Normal(Bytes::copy_from_slice(text.as_bytes()));
-    LogEntry { position: at(term, index), payload }
+fn text_entry(term: u64, index: u64, text: &str) -> LogEntry {
+    let payload = WalEntryPayload::Normal(Bytes::copy_from_slice(text.as_bytes()));
+    LogEntry { position: log_position(term, index), payload }
 }
 
-fn large(term: u64, index: u64, bytes: usize) -> LogEntry {
-    let payload = Payload::Normal(Bytes::from(vec![b'x'; bytes]));
-    LogEntry { position: at(term, index), payload }
+fn sized_entry(term: u64, index: u64, bytes: usize) -> LogEntry {
+    let payload = WalEntryPayload::Normal(Bytes::from(vec![b'x'; bytes]));
+    LogEntry { position: log_position(term, index), payload }
 }
 
-fn vote(term: u64) -> Vote {
-    Vote { term: at(term, 0).term, committed: false }
+fn vote_in_term(term: u64) -> Vote {
+    Vote { term: log_position(term, 0).term, committed: false }
 }
 
 /// A callback that counts, and its count.
-fn counter() -> (Arc<AtomicUsize>, impl Fn() -> Done) {
+fn counting_callback() -> (Arc<AtomicUsize>, impl Fn() -> SyncCallback) {
     let count = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&count);
-    let done = move || -> Done {
+    let done = move || -> SyncCallback {
         let counted = Arc::clone(&counted);
         Box::new(move || {
             counted.fetch_add(1, Ordering::Relaxed);
@@ -120,8 +119,7 @@ fn counter() -> (Arc<AtomicUsize>, impl Fn() -> Done) {
     (count, done)
 }
 
-/// Appends and waits until it is durable.
-async fn append(log: &GroupLog, entries: Vec<LogEntry>) {
+async fn append_durably(log: &GroupLog, entries: Vec<LogEntry>) {
     let (sender, durable) = tokio::sync::oneshot::channel();
     let done = Box::new(move || sender.send(()).expect("the test waits"));
     log.append(entries, done).await.expect("the writer runs");
@@ -129,13 +127,12 @@ async fn append(log: &GroupLog, entries: Vec<LogEntry>) {
 }
 
 /// Runs a test on its own runtime, with paused time.
-fn run<F: Future>(seed: u64, test: F) -> F::Output {
+fn run_with_paused_time<F: Future>(seed: u64, test: F) -> F::Output {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_time().start_paused(true).build().expect("a runtime");
     runtime.block_on(with_seed(seed, test))
 }
 
-/// Returns the files of the log.
-fn files(disk: &SimDisk) -> Vec<PathBuf> {
+fn segment_files(disk: &SimDisk) -> Vec<PathBuf> {
     disk.list(Path::new(LOG)).expect("the directory is there")
 }

@@ -16,7 +16,7 @@ const SECTORS: usize = 8;
 /// says so is not among them: a file is taken right after the closing batch is synced.)
 #[expect(clippy::struct_excessive_bools, reason = "each rule can be dropped by itself")]
 #[derive(Clone, Copy, Debug)]
-struct Rules {
+struct WalModelRules {
     /// Boots do not decrease along the chain.
     boots: bool,
     /// What may not be durable is written again before it is shown.
@@ -33,7 +33,7 @@ struct Rules {
     lend: bool,
 }
 
-const ALL: Rules = Rules {
+const ALL: WalModelRules = WalModelRules {
     boots: true,
     rewrite: true,
     scan_all: true,
@@ -44,7 +44,7 @@ const ALL: Rules = Rules {
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum ModelBatchKind {
     Head,
     Data,
     Marker,
@@ -52,8 +52,8 @@ enum Kind {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Batch {
-    kind: Kind,
+struct ModelBatch {
+    kind: ModelBatchKind,
     boot: u32,
     sequence: u32,
     synced: u32,
@@ -64,7 +64,7 @@ struct Batch {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Content {
+enum ModelSectorContent {
     Empty,
     Garbage,
     Part { batch: usize, part: usize },
@@ -72,21 +72,21 @@ enum Content {
 
 /// One sector: what is durable, and what was written since.
 #[derive(Clone, Debug)]
-struct Sector {
-    durable: Content,
-    since: Vec<Content>,
+struct ModelSector {
+    durable: ModelSectorContent,
+    since: Vec<ModelSectorContent>,
     /// A sync has failed: the page counts as clean, and no sync will write it.
     clean: bool,
 }
 
 /// The source of choices: random, or exhaustive enumeration.
-enum Choice {
+enum ModelChoiceSource {
     Random(Xoshiro256PlusPlus),
     Path { taken: Vec<(u32, u32)>, at: usize },
 }
 
-impl Choice {
-    fn below(&mut self, n: u32) -> u32 {
+impl ModelChoiceSource {
+    fn choose_below(&mut self, n: u32) -> u32 {
         match self {
             Self::Random(rng) => rng.random_range(0..n),
             Self::Path { taken, at } => {
@@ -115,12 +115,12 @@ impl Choice {
     }
 }
 
-struct Model<'a> {
-    rules: Rules,
-    choice: &'a mut Choice,
-    disk: Vec<Vec<Sector>>,
+struct WalModel<'a> {
+    rules: WalModelRules,
+    choice: &'a mut ModelChoiceSource,
+    disk: Vec<Vec<ModelSector>>,
     /// All batches ever composed.
-    batches: Vec<Batch>,
+    batches: Vec<ModelBatch>,
     /// The batches that are the log, oldest first.
     timeline: Vec<usize>,
     /// How many of them are known to be durable.
@@ -145,11 +145,11 @@ struct Model<'a> {
 }
 
 /// What recovery finds: the chain of batches and the file that it ends in.
-type Found = Result<(Vec<usize>, usize), &'static str>;
+type ModelRecoveryResult = Result<(Vec<usize>, usize), &'static str>;
 
-impl<'a> Model<'a> {
-    fn new(rules: Rules, crashes_max: u32, choice: &'a mut Choice) -> Self {
-        let sector = Sector { durable: Content::Empty, since: vec![], clean: false };
+impl<'a> WalModel<'a> {
+    fn new(rules: WalModelRules, crashes_max: u32, choice: &'a mut ModelChoiceSource) -> Self {
+        let sector = ModelSector { durable: ModelSectorContent::Empty, since: vec![], clean: false };
         let mut model = Self {
             rules,
             choice,
@@ -171,32 +171,32 @@ impl<'a> Model<'a> {
             crashes_max,
             read: None,
         };
-        model.put(Kind::Head, 1);
+        model.add_batch(ModelBatchKind::Head, 1);
         model.sync();
         model
     }
 
-    fn seen(&self, file: usize, offset: usize) -> Content {
+    fn visible_content(&self, file: usize, offset: usize) -> ModelSectorContent {
         let sector = &self.disk[file][offset];
         sector.since.last().copied().unwrap_or(sector.durable)
     }
 
-    fn write(&mut self, batch: usize, file: usize) {
-        let Batch { offset, len, .. } = self.batches[batch];
+    fn write_batch(&mut self, batch: usize, file: usize) {
+        let ModelBatch { offset, len, .. } = self.batches[batch];
         for part in 0..len {
             let sector = &mut self.disk[file][offset + part];
-            sector.since.push(Content::Part { batch, part });
+            sector.since.push(ModelSectorContent::Part { batch, part });
             sector.clean = false;
         }
     }
 
-    fn put(&mut self, kind: Kind, len: usize) {
+    fn add_batch(&mut self, kind: ModelBatchKind, len: usize) {
         self.sequence += 1;
         let Self { boot, sequence, synced, segment, first, offset, .. } = *self;
-        let batch = Batch { kind, boot, sequence, synced, segment, first, offset, len };
+        let batch = ModelBatch { kind, boot, sequence, synced, segment, first, offset, len };
         self.batches.push(batch);
         self.timeline.push(self.batches.len() - 1);
-        self.write(self.batches.len() - 1, self.file);
+        self.write_batch(self.batches.len() - 1, self.file);
         self.offset += len;
         self.dirty = true;
     }
@@ -212,14 +212,14 @@ impl<'a> Model<'a> {
     }
 
     /// Returns whether `len` sectors leave room for the closing batch.
-    fn fits(&self, len: usize) -> bool {
+    fn fits_in_segment(&self, len: usize) -> bool {
         self.offset + len < SECTORS
     }
 
-    fn free_file(&self) -> Option<usize> {
+    fn find_free_file(&self) -> Option<usize> {
         let first = self.first_synced;
         (0..FILES).find(|&file| {
-            let head = self.header(file, 0).map(|batch| self.batches[batch].segment);
+            let head = self.batch_header_at(file, 0).map(|batch| self.batches[batch].segment);
             let is_lent = self.read.as_ref().is_some_and(|(read, _)| *read == file);
             file != self.file
                 && !(is_lent && self.rules.lend)
@@ -228,65 +228,62 @@ impl<'a> Model<'a> {
     }
 
     /// Begins the next segment. Returns whether there was a file for it.
-    fn rotate(&mut self) -> bool {
+    fn rotate_segment(&mut self) -> bool {
         let last = self.timeline.last().map(|&batch| self.batches[batch].kind);
-        if last != Some(Kind::Closing) {
-            self.put(Kind::Closing, 1);
+        if last != Some(ModelBatchKind::Closing) {
+            self.add_batch(ModelBatchKind::Closing, 1);
         }
         if self.rules.sync_before_head {
             self.sync();
         }
-        let Some(file) = self.free_file() else { return false };
+        let Some(file) = self.find_free_file() else { return false };
         (self.segment, self.file, self.offset) = (self.segment + 1, file, 0);
-        let len = 1 + self.choice.below(2) as usize;
-        self.put(Kind::Head, len);
+        let len = 1 + self.choice.choose_below(2) as usize;
+        self.add_batch(ModelBatchKind::Head, len);
         true
     }
 
     /// Starts or ends a read of a live segment. Fails if the bytes have changed meanwhile.
-    fn read(&mut self) -> Result<(), String> {
+    fn step_reader(&mut self) -> Result<(), String> {
         if let Some((file, batches)) = self.read.take() {
-            let is_there =
-                |batch: &usize| self.whole(file, self.batches[*batch].offset) == Some(*batch);
+            let is_there = |batch: &usize| self.intact_batch_at(file, self.batches[*batch].offset) == Some(*batch);
             return match batches.iter().all(is_there) || self.rotted {
                 true => Ok(()),
                 false => Err("a file was used again while it was read".to_owned()),
             };
         }
-        let file = self.choice.below(u32::try_from(FILES).expect("a few")) as usize;
-        let head = self.whole(file, 0).map(|batch| self.batches[batch]);
+        let file = self.choice.choose_below(u32::try_from(FILES).expect("a few")) as usize;
+        let head = self.intact_batch_at(file, 0).map(|batch| self.batches[batch]);
         let head = head.filter(|head| (self.first..=self.segment).contains(&head.segment));
-        self.read = head.map(|head| (file, self.chain(file, head.segment)));
+        self.read = head.map(|head| (file, self.read_batch_chain(file, head.segment)));
         Ok(())
     }
 
-    /// Returns the batch whose header is at this place.
-    fn header(&self, file: usize, offset: usize) -> Option<usize> {
-        match self.seen(file, offset) {
-            Content::Part { batch, part: 0 } if self.batches[batch].offset == offset => Some(batch),
-            Content::Part { .. } | Content::Empty | Content::Garbage => None,
+    fn batch_header_at(&self, file: usize, offset: usize) -> Option<usize> {
+        match self.visible_content(file, offset) {
+            ModelSectorContent::Part { batch, part: 0 } if self.batches[batch].offset == offset => Some(batch),
+            ModelSectorContent::Part { .. } | ModelSectorContent::Empty | ModelSectorContent::Garbage => None,
         }
     }
 
-    /// Returns the batch at this place, if it is whole.
-    fn whole(&self, file: usize, offset: usize) -> Option<usize> {
-        let batch = self.header(file, offset)?;
+    fn intact_batch_at(&self, file: usize, offset: usize) -> Option<usize> {
+        let batch = self.batch_header_at(file, offset)?;
         let mut parts = 0..self.batches[batch].len;
         let whole =
-            parts.all(|part| self.seen(file, offset + part) == Content::Part { batch, part });
+            parts.all(|part| self.visible_content(file, offset + part) == ModelSectorContent::Part { batch, part });
         whole.then_some(batch)
     }
 
-    fn follows(&self, a: usize, b: usize) -> bool {
+    fn is_successor(&self, a: usize, b: usize) -> bool {
         let (a, b) = (self.batches[a], self.batches[b]);
         b.sequence == a.sequence + 1 && (!self.rules.boots || a.boot <= b.boot)
     }
 
-    fn chain(&self, file: usize, segment: u32) -> Vec<usize> {
+    fn read_batch_chain(&self, file: usize, segment: u32) -> Vec<usize> {
         let (mut chain, mut offset) = (Vec::new(), 0);
         while offset < SECTORS {
-            let Some(batch) = self.whole(file, offset) else { break };
-            let follows = chain.last().is_none_or(|&last| self.follows(last, batch));
+            let Some(batch) = self.intact_batch_at(file, offset) else { break };
+            let follows = chain.last().is_none_or(|&last| self.is_successor(last, batch));
             if self.batches[batch].segment != segment || !follows {
                 break;
             }
@@ -298,33 +295,33 @@ impl<'a> Model<'a> {
 
     /// Returns whether the secret of a segment is there to read: in its head, or in the closing
     /// batch before it, wherever that is and if its own secret is known.
-    fn knows_secret(&self, segment: u32) -> bool {
+    fn is_seed_recoverable(&self, segment: u32) -> bool {
         let places = (0..FILES).flat_map(|file| (0..SECTORS).map(move |offset| (file, offset)));
-        let mut there = places.filter_map(|(file, offset)| self.header(file, offset));
+        let mut there = places.filter_map(|(file, offset)| self.batch_header_at(file, offset));
         there.any(|batch| match self.batches[batch] {
-            Batch { kind: Kind::Head, segment: of, .. } => of == segment,
-            Batch { kind: Kind::Closing, segment: before, .. } => {
-                before + 1 == segment && self.knows_secret(before)
+            ModelBatch { kind: ModelBatchKind::Head, segment: of, .. } => of == segment,
+            ModelBatch { kind: ModelBatchKind::Closing, segment: before, .. } => {
+                before + 1 == segment && self.is_seed_recoverable(before)
             }
-            Batch { kind: Kind::Data | Kind::Marker, .. } => false,
+            ModelBatch { kind: ModelBatchKind::Data | ModelBatchKind::Marker, .. } => false,
         })
     }
 
-    fn find(&self) -> Found {
+    fn find_batch_chain(&self) -> ModelRecoveryResult {
         let heads = (0..FILES).filter_map(|file| {
-            let batch = self.batches[self.whole(file, 0)?];
-            (batch.kind == Kind::Head).then_some((batch.segment, file))
+            let batch = self.batches[self.intact_batch_at(file, 0)?];
+            (batch.kind == ModelBatchKind::Head).then_some((batch.segment, file))
         });
         let heads: std::collections::BTreeMap<u32, usize> = heads.collect();
         let (&highest, &file) = heads.last_key_value().ok_or("no head")?;
-        let last = self.chain(file, highest);
+        let last = self.read_batch_chain(file, highest);
         let named = if self.rules.first_of_last { last.last() } else { last.first() };
         let first = self.batches[*named.expect("the head is whole")].first;
         let mut chain: Vec<usize> = Vec::new();
         for segment in first..=highest {
-            let part = self.chain(*heads.get(&segment).ok_or("a missing segment")?, segment);
+            let part = self.read_batch_chain(*heads.get(&segment).ok_or("a missing segment")?, segment);
             if chain.last().is_some_and(|&last| {
-                self.batches[last].kind != Kind::Closing || !self.follows(last, part[0])
+                self.batches[last].kind != ModelBatchKind::Closing || !self.is_successor(last, part[0])
             }) {
                 return Err("a gap before a head");
             }
@@ -335,9 +332,9 @@ impl<'a> Model<'a> {
             if !self.rules.scan_all && !heads.values().any(|&head| head == file) {
                 continue;
             }
-            for batch in (0..SECTORS).filter_map(|offset| self.header(file, offset)) {
-                let Batch { segment, synced, .. } = self.batches[batch];
-                if self.knows_secret(segment) && end.sequence < synced {
+            for batch in (0..SECTORS).filter_map(|offset| self.batch_header_at(file, offset)) {
+                let ModelBatch { segment, synced, .. } = self.batches[batch];
+                if self.is_seed_recoverable(segment) && end.sequence < synced {
                     return Err("more was synced");
                 }
             }
@@ -347,8 +344,8 @@ impl<'a> Model<'a> {
 
     /// Checks what is found against what was written. Returns what recovery goes on with, unless
     /// it refuses for good reason.
-    fn check(&mut self) -> Result<Option<(Vec<usize>, usize)>, String> {
-        let (chain, file) = match self.find() {
+    fn check_recovery(&mut self) -> Result<Option<(Vec<usize>, usize)>, String> {
+        let (chain, file) = match self.find_batch_chain() {
             Ok(found) => found,
             Err(_) if self.rotted => return Ok(None),
             Err(why) => return Err(format!("refused without damage: {why}")),
@@ -361,13 +358,12 @@ impl<'a> Model<'a> {
         }
         let lost = self.timeline[end.min(self.acknowledged)..self.acknowledged].iter();
         let lost = lost.map(|&batch| self.batches[batch]);
-        let first_lost = lost.clone().find(|batch| batch.kind == Kind::Data);
+        let first_lost = lost.clone().find(|batch| batch.kind == ModelBatchKind::Data);
         if let Some(lost) = first_lost {
             let told = (0..FILES).flat_map(|file| (0..SECTORS).map(move |o| (file, o)));
-            let mut told = told.filter_map(|(file, offset)| self.header(file, offset));
+            let mut told = told.filter_map(|(file, offset)| self.batch_header_at(file, offset));
             // The documented limit: rot in what was synced last, which no later header covers.
-            let told = lost.sequence <= self.shown
-                || told.any(|batch| lost.sequence <= self.batches[batch].synced);
+            let told = lost.sequence <= self.shown || told.any(|batch| lost.sequence <= self.batches[batch].synced);
             if told || !self.rotted {
                 return Err(format!("lost batch {}", lost.sequence));
             }
@@ -387,19 +383,19 @@ impl<'a> Model<'a> {
             let count = u32::try_from(states.len()).expect("a few");
             // What is written again with the same bytes does not tear.
             let torn = !states.contains(&self.disk[file][offset].durable);
-            let chosen = self.choice.below(count + 1 + u32::from(torn));
+            let chosen = self.choice.choose_below(count + 1 + u32::from(torn));
             let sector = &mut self.disk[file][offset];
             sector.durable = match chosen.checked_sub(1) {
                 None => sector.durable,
-                Some(i) => states.get(i as usize).copied().unwrap_or(Content::Garbage),
+                Some(i) => states.get(i as usize).copied().unwrap_or(ModelSectorContent::Garbage),
             };
             (sector.since, sector.clean) = (vec![], false);
         }
     }
 
     /// May crash, with or without a power cut. Returns whether it does.
-    fn crashes(&mut self) -> bool {
-        match self.choice.below(4) {
+    fn maybe_crash(&mut self) -> bool {
+        match self.choice.choose_below(4) {
             0 => true,
             1 => {
                 self.power_cut();
@@ -413,7 +409,7 @@ impl<'a> Model<'a> {
     fn recover(&mut self) -> Result<bool, String> {
         self.read = None;
         for attempt in 0.. {
-            let Some((chain, file)) = self.check()? else { return Ok(false) };
+            let Some((chain, file)) = self.check_recovery()? else { return Ok(false) };
             self.boot += 1;
             let end = self.batches[*chain.last().expect("there is a head")];
             (self.sequence, self.segment, self.first) = (end.sequence, end.segment, end.first);
@@ -422,24 +418,24 @@ impl<'a> Model<'a> {
             if self.rules.rewrite {
                 for &batch in &chain {
                     if end.synced < self.batches[batch].sequence {
-                        self.write(batch, file);
+                        self.write_batch(batch, file);
                     }
                 }
             }
-            if patient && self.crashes() {
+            if patient && self.maybe_crash() {
                 continue;
             }
             self.sync();
-            if patient && self.crashes() {
+            if patient && self.maybe_crash() {
                 continue;
             }
             if self.rules.mark_boot {
-                if end.kind != Kind::Closing && self.fits(1) {
-                    self.put(Kind::Marker, 1);
-                } else if !self.rotate() {
+                if end.kind != ModelBatchKind::Closing && self.fits_in_segment(1) {
+                    self.add_batch(ModelBatchKind::Marker, 1);
+                } else if !self.rotate_segment() {
                     return Ok(false);
                 }
-                if patient && self.crashes() {
+                if patient && self.maybe_crash() {
                     continue;
                 }
                 self.sync();
@@ -451,25 +447,23 @@ impl<'a> Model<'a> {
     }
 
     fn append(&mut self) {
-        let len = 1 + self.choice.below(2) as usize;
-        if !self.fits(len) && !self.rotate() || !self.fits(len) {
+        let len = 1 + self.choice.choose_below(2) as usize;
+        if !self.fits_in_segment(len) && !self.rotate_segment() || !self.fits_in_segment(len) {
             return;
         }
-        self.put(Kind::Data, len);
+        self.add_batch(ModelBatchKind::Data, len);
     }
 
-    /// Destroys a sector of the log that is durable.
-    fn rot(&mut self) {
+    fn corrupt_durable_sector(&mut self) {
         let durable = self.timeline[..self.acknowledged].iter();
-        let live: Vec<usize> =
-            durable.copied().filter(|&b| self.first_synced <= self.batches[b].segment).collect();
-        let chosen = self.choice.below(u32::try_from(live.len()).expect("a few"));
+        let live: Vec<usize> = durable.copied().filter(|&b| self.first_synced <= self.batches[b].segment).collect();
+        let chosen = self.choice.choose_below(u32::try_from(live.len()).expect("a few"));
         let batch = live[chosen as usize];
         let places = (0..FILES).flat_map(|file| (0..SECTORS).map(move |offset| (file, offset)));
         for (file, offset) in places {
-            if self.seen(file, offset) == (Content::Part { batch, part: 0 }) {
+            if self.visible_content(file, offset) == (ModelSectorContent::Part { batch, part: 0 }) {
                 let sector = &mut self.disk[file][offset];
-                (sector.durable, sector.since) = (Content::Garbage, vec![]);
+                (sector.durable, sector.since) = (ModelSectorContent::Garbage, vec![]);
                 self.rotted = true;
             }
         }
@@ -479,10 +473,10 @@ impl<'a> Model<'a> {
     fn run(&mut self, steps: u32) -> Result<(), String> {
         for _ in 0..steps {
             // A log without a file for its next segment has no more to show.
-            if self.batches[*self.timeline.last().expect("a head")].kind == Kind::Closing {
+            if self.batches[*self.timeline.last().expect("a head")].kind == ModelBatchKind::Closing {
                 return Ok(());
             }
-            let open = match self.choice.below(8) {
+            let open = match self.choice.choose_below(8) {
                 0 | 1 => {
                     self.append();
                     true
@@ -490,8 +484,8 @@ impl<'a> Model<'a> {
                 2 => {
                     if self.dirty {
                         self.sync();
-                        if self.choice.below(2) == 0 && self.fits(1) {
-                            self.put(Kind::Marker, 1);
+                        if self.choice.choose_below(2) == 0 && self.fits_in_segment(1) {
+                            self.add_batch(ModelBatchKind::Marker, 1);
                         }
                     }
                     true
@@ -506,19 +500,19 @@ impl<'a> Model<'a> {
                 }
                 5 => {
                     // A sync that fails, or that was never tried: the process ends either way.
-                    let failed = self.choice.below(2) == 0;
+                    let failed = self.choice.choose_below(2) == 0;
                     for sector in self.disk.iter_mut().flatten() {
                         sector.clean |= failed && !sector.since.is_empty();
                     }
                     self.recover()?
                 }
                 6 => {
-                    self.read()?;
+                    self.step_reader()?;
                     true
                 }
                 _ => {
                     if !self.rotted {
-                        self.rot();
+                        self.corrupt_durable_sector();
                     }
                     true
                 }
@@ -531,16 +525,16 @@ impl<'a> Model<'a> {
     }
 }
 
-fn random(rules: Rules, seed: u64) -> Result<(), String> {
-    let mut choice = Choice::Random(Xoshiro256PlusPlus::seed_from_u64(seed));
+fn run_random_path(rules: WalModelRules, seed: u64) -> Result<(), String> {
+    let mut choice = ModelChoiceSource::Random(Xoshiro256PlusPlus::seed_from_u64(seed));
     let steps = 6 + u32::try_from(seed % 30).expect("below 30");
-    Model::new(rules, 2, &mut choice).run(steps)
+    WalModel::new(rules, 2, &mut choice).run(steps)
 }
 
 #[test]
-fn random_paths_keep_the_promise() {
-    for seed in 0..crate::rounds(10_000) {
-        if let Err(error) = random(ALL, seed) {
+fn model_loses_no_synced_batch_on_random_paths() {
+    for seed in 0..crate::test_rounds(10_000) {
+        if let Err(error) = run_random_path(ALL, seed) {
             panic!("seed {seed}: {error}");
         }
     }
@@ -550,11 +544,11 @@ fn random_paths_keep_the_promise() {
 const DEPTH: u32 = 4;
 
 #[test]
-fn all_short_paths_keep_the_promise() {
-    let mut choice = Choice::Path { taken: vec![], at: 0 };
+fn model_loses_no_synced_batch_on_any_short_path() {
+    let mut choice = ModelChoiceSource::Path { taken: vec![], at: 0 };
     loop {
-        if let Err(error) = Model::new(ALL, 0, &mut choice).run(DEPTH) {
-            let Choice::Path { taken, .. } = choice else { unreachable!("it is a path") };
+        if let Err(error) = WalModel::new(ALL, 0, &mut choice).run(DEPTH) {
+            let ModelChoiceSource::Path { taken, .. } = choice else { unreachable!("it is a path") };
             panic!("{error}: {taken:?}");
         }
         if !choice.next_path() {
@@ -564,18 +558,18 @@ fn all_short_paths_keep_the_promise() {
 }
 
 #[test]
-fn no_rule_can_go() {
-    let without: [(&str, Rules); 7] = [
-        ("boots", Rules { boots: false, ..ALL }),
-        ("rewrite", Rules { rewrite: false, ..ALL }),
-        ("scan_all", Rules { scan_all: false, ..ALL }),
-        ("first_of_last", Rules { first_of_last: false, ..ALL }),
-        ("sync_before_head", Rules { sync_before_head: false, ..ALL }),
-        ("mark_boot", Rules { mark_boot: false, ..ALL }),
-        ("lend", Rules { lend: false, ..ALL }),
+fn dropping_any_model_rule_breaks_recovery() {
+    let without: [(&str, WalModelRules); 7] = [
+        ("boots", WalModelRules { boots: false, ..ALL }),
+        ("rewrite", WalModelRules { rewrite: false, ..ALL }),
+        ("scan_all", WalModelRules { scan_all: false, ..ALL }),
+        ("first_of_last", WalModelRules { first_of_last: false, ..ALL }),
+        ("sync_before_head", WalModelRules { sync_before_head: false, ..ALL }),
+        ("mark_boot", WalModelRules { mark_boot: false, ..ALL }),
+        ("lend", WalModelRules { lend: false, ..ALL }),
     ];
     for (rule, rules) in without {
-        let found = (0..200_000).find(|&seed| random(rules, seed).is_err());
+        let found = (0..200_000).find(|&seed| run_random_path(rules, seed).is_err());
         assert!(found.is_some(), "nothing fails without {rule}");
     }
 }

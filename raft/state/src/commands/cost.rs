@@ -5,8 +5,8 @@
 
 use steadfast_codec::limits;
 
-use super::Operation;
-use crate::entry::call::Call;
+use super::CommandSpec;
+use crate::entry::call::RedisCall;
 use crate::keyspace::Keyspace;
 
 /// The estimate for work that only the limits of a call bound.
@@ -70,11 +70,9 @@ impl Cost {
     /// It changes one HyperLogLog.
     pub(crate) const SKETCH: Self = Self::of(Work::Fixed(SKETCH_STEPS));
     /// It merges one for each argument.
-    pub(crate) const SKETCHES: Self =
-        Self::of(Work::Scan { steps: 0, steps_per_word: SKETCH_STEPS });
+    pub(crate) const SKETCHES: Self = Self::of(Work::Scan { steps: 0, steps_per_word: SKETCH_STEPS });
     /// It scans the bits of a string.
-    pub(crate) const BIT_SCAN: Self =
-        Self::of(Work::Scan { steps: STRING_STEPS_MAX, steps_per_word: 0 });
+    pub(crate) const BIT_SCAN: Self = Self::of(Work::Scan { steps: STRING_STEPS_MAX, steps_per_word: 0 });
     /// It fills the table of `LCS`.
     pub(crate) const LCS: Self = Self::of(Work::Scan { steps: LCS_STEPS, steps_per_word: 0 });
     /// Its work does not depend on the size of its keys alone.
@@ -105,46 +103,42 @@ impl Cost {
     }
 }
 
-impl Call {
+impl RedisCall {
     fn cost(&self) -> Cost {
-        Operation::numbered(self.operation).map_or(Cost::KEYS, |operation| operation.cost)
+        CommandSpec::by_number(self.operation).map_or(Cost::KEYS, |operation| operation.cost)
     }
 
     /// Returns its steps in an entry.
     pub(crate) fn steps(&self, keyspace: &Keyspace) -> u64 {
-        let string = |key| {
-            keyspace.key_bytes(key).saturating_sub(keyspace.collection_bytes(key))
-                / STRING_BYTES_PER_STEP
-        };
+        let string =
+            |key| keyspace.key_bytes(key).saturating_sub(keyspace.collection_bytes(key)) / STRING_BYTES_PER_STEP;
         let collection = |key| keyspace.collection_bytes(key) / COLLECTION_BYTES_PER_STEP;
         let data_steps = match self.cost().work {
             Work::Fixed(steps) => steps,
             Work::Strings => self.keys().map(string).sum(),
-            Work::Pop if self.words.len() == 1 => 0,
-            _ if self.copies() => UNBOUNDED_STEPS,
-            Work::Keys | Work::Pop | Work::Scan { .. } => {
-                self.keys().map(|key| string(key) + collection(key)).sum()
-            }
+            Work::Pop if self.args.len() == 1 => 0,
+            _ if self.may_amplify_writes() => UNBOUNDED_STEPS,
+            Work::Keys | Work::Pop | Work::Scan { .. } => self.keys().map(|key| string(key) + collection(key)).sum(),
         };
-        self.words.len() as u64 + data_steps + self.string_steps()
+        self.args.len() as u64 + data_steps + self.string_steps()
     }
 
     /// Returns its steps of scanning strings, which its budget of items does not bound.
     pub(super) fn string_steps(&self) -> u64 {
         let Work::Scan { steps, steps_per_word } = self.cost().work else { return 0 };
-        steps + steps_per_word * self.words.len() as u64
+        steps + steps_per_word * self.args.len() as u64
     }
 
     /// Returns about how large its reply can be; 0 if it takes a few bytes.
     pub fn reply_bytes_max(&self) -> usize {
         let Cost { work, reply, .. } = self.cost();
-        let gets = || self.words.iter().skip(2).any(|option| option.eq_ignore_ascii_case(b"GET"));
-        let has_count = matches!(work, Work::Pop) && self.words.len() != 1;
+        let gets = || self.args.iter().skip(2).any(|option| option.eq_ignore_ascii_case(b"GET"));
+        let has_count = matches!(work, Work::Pop) && self.args.len() != 1;
         match reply {
             ReplySize::ValueWithGet if gets() => limits::VALUE_BYTES_MAX,
             ReplySize::Value if !has_count => limits::VALUE_BYTES_MAX,
             ReplySize::Short | ReplySize::ValueWithGet => 0,
-            ReplySize::Value | ReplySize::Any => limits::ANSWER_BYTES_MAX,
+            ReplySize::Value | ReplySize::Any => limits::REPLY_BYTES_MAX,
         }
     }
 

@@ -6,7 +6,7 @@
 //!                       in the log            stop here       replica alike        Redis and the CLI
 //! ```
 //!
-//! An operation is declared once, as an [`Operation`] in a file of its own, and listed in [`OPERATIONS`].
+//! An operation is declared once, as an [`CommandSpec`] in a file of its own, and listed in [`OPERATIONS`].
 //! How it is stored, forwarded between nodes, counted in metrics and shown in the docs comes from
 //! there. `CONTRIBUTING.md` adds one step by step.
 //!
@@ -14,27 +14,27 @@
 //!
 //! 1. An operation's position in the list is its permanent number: logs store it.
 //! 2. An entry has the same results in every later release: replicas of two releases apply the same entries. So each
-//!    operation is listed under the release that brought it, a later option says so with [`Args::since`], and a changed
-//!    limit or behaviour depends on [`Edit::release`].
+//!    operation is listed under the release that brought it, a later option says so with [`ArgParser::require_release`], and a changed
+//!    limit or behaviour depends on [`WriteView::release`].
 //! 3. An operation that fails has changed nothing.
 
 use std::sync::LazyLock;
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_codec::types::{LogTime, Release};
+use steadfast_codec::types::{LogTime, ReleaseVersion};
 
-use crate::entry::call::{Call, Output};
+use crate::entry::call::{CallReply, RedisCall};
 use crate::failure::{Failure, FailureKind};
 
 pub mod args;
 pub mod bloom;
 pub mod cost;
+pub mod glob;
 pub mod hash;
 pub mod key;
 pub mod list;
 pub mod number;
-pub mod pattern;
 mod permissions;
 pub(crate) mod request;
 pub mod scan;
@@ -49,17 +49,17 @@ pub mod zset;
 mod tests;
 
 use crate::context::CallContext;
-use crate::keyspace::{Changes, Edit, Keyspace, View};
-use args::{Args, Arity};
+use crate::keyspace::{EntryChanges, Keyspace, ReadView, WriteView};
+use args::{ArgParser, CommandArity};
 use cost::Cost;
-use script::Stage;
+use script::ScriptStage;
 
 macro_rules! operations {
     ($($release:ident: [$(&$folder:ident :: $file:ident $(:: $name:ident)*,)*],)*) => {
         /// All operations. The first has number 1.
-        pub const OPERATIONS: &[&Operation] = &[$($(&$folder::$file$(::$name)*,)*)*];
-        /// The release that brought each.
-        const OPERATION_RELEASES: &[Release] = &[$($((Release::$release, stringify!($file)).0,)*)*];
+        pub const OPERATIONS: &[&CommandSpec] = &[$($(&$folder::$file$(::$name)*,)*)*];
+        /// The release that added each.
+        const OPERATION_RELEASES: &[ReleaseVersion] = &[$($((ReleaseVersion::$release, stringify!($file)).0,)*)*];
     };
 }
 
@@ -91,11 +91,11 @@ operations![V0_2: [
     &string::set::MSETNX,
     &string::append::APPEND,
     &string::append::SETRANGE,
-    &string::count::INCR,
-    &string::count::DECR,
-    &string::count::INCRBY,
-    &string::count::DECRBY,
-    &string::count::INCRBYFLOAT,
+    &string::incr::INCR,
+    &string::incr::DECR,
+    &string::incr::INCRBY,
+    &string::incr::DECRBY,
+    &string::incr::INCRBYFLOAT,
     &string::bits::GETBIT,
     &string::bits::SETBIT,
     &string::bits::BITCOUNT,
@@ -253,7 +253,7 @@ operations![V0_2: [
     &stream::claim::XCLAIM,
     &stream::claim::XAUTOCLAIM,
     &stream::info::XINFO,
-    &stream::parts::XLOAD,
+    &stream::export::XLOAD,
     &key::lease::MISSLEASE,
     &string::hyperloglog::PFADD,
     &string::hyperloglog::PFCOUNT,
@@ -276,28 +276,24 @@ operations![V0_2: [
 /// Longest name of an operation.
 const NAME_BYTES_MAX: usize = 32;
 
-/// An operation on data.
+/// The declaration of a Redis command on data.
 #[derive(Debug)]
-pub struct Operation {
+pub struct CommandSpec {
     /// Its name, in capitals.
     pub name: &'static str,
-    /// Its argument syntax.
-    pub words: &'static str,
-    /// What it does, in a sentence.
+    pub synopsis: &'static str,
     pub summary: &'static str,
     /// What `ACL CAT` lists it under.
-    pub category: crate::permissions::Category,
-    /// Which of its arguments are keys.
-    pub keys: Keys,
+    pub category: crate::permissions::AclCategory,
+    pub keys: KeySpec,
     /// How much it may do and return.
     pub cost: Cost,
-    /// What it does.
-    pub run: Run,
+    pub handler: CommandHandler,
 }
 
 /// Which arguments are keys. All must be in one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Keys {
+pub struct KeySpec {
     /// The first, counted from 1. 0: there are none, and the operation is for one shard, or for all in turn.
     pub first: u8,
     /// The last, counted from the end if it is negative: with -1 they go on to the end.
@@ -305,161 +301,150 @@ pub struct Keys {
     /// From one to the next.
     pub step: u8,
     /// The argument that gives the number of keys after it. 0: none.
-    pub counted: u8,
-    /// Whether the options of `SORT` may name more.
-    pub sorts: bool,
+    pub numkeys_at: u8,
+    /// Whether `SORT` options may name more keys.
+    pub has_sort_options: bool,
     /// Whether they follow `STREAMS`, as half of the remaining arguments.
     pub after_streams: bool,
 }
 
-impl Keys {
-    const fn of(first: u8, last: i8, step: u8) -> Self {
-        Self { first, last, step, counted: 0, sorts: false, after_streams: false }
+impl KeySpec {
+    const fn range(first: u8, last: i8, step: u8) -> Self {
+        Self { first, last, step, numkeys_at: 0, has_sort_options: false, after_streams: false }
     }
 
-    /// None of them.
-    pub const NONE: Self = Self::of(0, 0, 0);
-    /// The first.
-    pub const FIRST: Self = Self::of(1, 1, 1);
-    /// The second.
-    pub const SECOND: Self = Self::of(2, 2, 1);
-    /// The first two.
-    pub const TWO: Self = Self::of(1, 2, 1);
-    /// All.
-    pub const ALL: Self = Self::of(1, -1, 1);
-    /// All but the last.
-    pub const ALL_BUT_LAST: Self = Self::of(1, -2, 1);
-    /// All but the first.
-    pub const ALL_FROM_SECOND: Self = Self::of(2, -1, 1);
+    pub const NONE: Self = Self::range(0, 0, 0);
+    pub const FIRST: Self = Self::range(1, 1, 1);
+    pub(crate) const SECOND: Self = Self::range(2, 2, 1);
+    pub(crate) const TWO: Self = Self::range(1, 2, 1);
+    pub const ALL: Self = Self::range(1, -1, 1);
+    pub(crate) const ALL_BUT_LAST: Self = Self::range(1, -2, 1);
+    pub(crate) const ALL_FROM_SECOND: Self = Self::range(2, -1, 1);
     /// Every other one, from the first.
-    pub const PAIRS: Self = Self::of(1, -1, 2);
+    pub(crate) const PAIRS: Self = Self::range(1, -1, 2);
     /// As many as the first says.
-    pub const COUNTED: Self = Self { counted: 1, ..Self::NONE };
+    pub(crate) const COUNTED: Self = Self { numkeys_at: 1, ..Self::NONE };
     /// As many as the second says.
-    pub const COUNTED_BY_SECOND: Self = Self { counted: 2, ..Self::NONE };
+    pub(crate) const COUNTED_BY_SECOND: Self = Self { numkeys_at: 2, ..Self::NONE };
     /// The first, and those of the options of `SORT`.
-    pub const SORTED: Self = Self { sorts: true, ..Self::FIRST };
+    pub(crate) const SORTED: Self = Self { has_sort_options: true, ..Self::FIRST };
     /// The first, and as many more as the second says.
-    pub const FIRST_AND_COUNTED: Self = Self { counted: 2, ..Self::FIRST };
-    /// Those of streams.
-    pub const AFTER_STREAMS: Self = Self { after_streams: true, ..Self::NONE };
+    pub(crate) const FIRST_AND_COUNTED: Self = Self { numkeys_at: 2, ..Self::FIRST };
+    /// Those after `STREAMS`.
+    pub(crate) const AFTER_STREAMS: Self = Self { after_streams: true, ..Self::NONE };
 }
 
 /// How an operation parses its arguments: it returns the action to run on the data.
 #[derive(Clone, Copy, Debug)]
-pub enum Run {
-    /// It reads.
-    Read(fn(&mut Args<'_>) -> Result<Read, Failure>),
+pub enum CommandHandler {
+    Read(fn(&mut ArgParser<'_>) -> Result<ReadFn, Failure>),
     /// It may write, at most its arguments plus one value.
-    Write(fn(&mut Args<'_>) -> Result<Write, Failure>),
+    Write(fn(&mut ArgParser<'_>) -> Result<WriteFn, Failure>),
     /// It may write far more than its arguments: other keys' data, packed payloads, or whole blocks.
-    Copy(fn(&mut Args<'_>) -> Result<Write, Failure>),
+    Copy(fn(&mut ArgParser<'_>) -> Result<WriteFn, Failure>),
     /// It runs a script, of which only the effects are logged: see [`script`].
-    Script(fn(&mut Args<'_>) -> Result<(), Failure>),
+    Script(fn(&mut ArgParser<'_>) -> Result<(), Failure>),
     /// Its results may differ between machines, so it is executed like a script.
-    Ahead(fn(&mut Args<'_>) -> Result<Ahead, Failure>),
+    Nondeterministic(fn(&mut ArgParser<'_>) -> Result<StagedFn, Failure>),
 }
 
-/// Reads. It depends only on its inputs: replicas must agree (D4).
-pub type Read = Box<dyn FnOnce(&View<'_>) -> Result<Output, Failure>>;
+/// Reads. It depends only on its inputs: replicas must agree (decision 2).
+pub type ReadFn = Box<dyn FnOnce(&ReadView<'_>) -> Result<CallReply, Failure>>;
 /// Writes, under the same rule.
-pub type Write = Box<dyn FnOnce(&mut Edit<'_>) -> Result<Output, Failure>>;
+pub type WriteFn = Box<dyn FnOnce(&mut WriteView<'_>) -> Result<CallReply, Failure>>;
 
 /// Writes through other operations, which are what is logged.
-pub type Ahead = Box<dyn FnOnce(&mut Stage) -> Result<Output, Failure>>;
+pub type StagedFn = Box<dyn FnOnce(&mut ScriptStage) -> Result<CallReply, Failure>>;
 
-impl From<Failure> for Output {
+impl From<Failure> for CallReply {
     fn from(failure: Failure) -> Self {
         Self::Failed(failure)
     }
 }
 
-impl Operation {
+impl CommandSpec {
     /// Finds an operation by its name, ignoring case, and returns it with its number.
-    pub fn named(name: &[u8]) -> Option<(u16, &'static Self)> {
+    pub fn by_name(name: &[u8]) -> Option<(u16, &'static Self)> {
         const BUCKETS: usize = 512;
-        fn bucket(name: &[u8]) -> usize {
+        fn name_bucket(name: &[u8]) -> usize {
             let add = |hash: usize, byte: &u8| 31 * hash + usize::from(byte.to_ascii_uppercase());
             name.iter().fold(0, |hash, byte| add(hash, byte) % BUCKETS)
         }
         static NUMBERS: LazyLock<Vec<Vec<u16>>> = LazyLock::new(|| {
             let mut numbers = vec![Vec::new(); BUCKETS];
             for (operation, number) in OPERATIONS.iter().zip(1..) {
-                numbers[bucket(operation.name.as_bytes())].push(number);
+                numbers[name_bucket(operation.name.as_bytes())].push(number);
             }
             numbers
         });
-        let numbers = &NUMBERS[bucket(&name[..name.len().min(NAME_BYTES_MAX)])];
+        let numbers = &NUMBERS[name_bucket(&name[..name.len().min(NAME_BYTES_MAX)])];
         let mut operations = numbers.iter().map(|it| (*it, OPERATIONS[usize::from(*it) - 1]));
         operations.find(|(_, operation)| name.eq_ignore_ascii_case(operation.name.as_bytes()))
     }
 
-    /// Finds an operation by its number.
-    pub fn numbered(number: u16) -> Option<&'static Self> {
+    pub fn by_number(number: u16) -> Option<&'static Self> {
         OPERATIONS.get(usize::from(number).checked_sub(1)?).copied()
     }
 
-    /// Whether it may change anything.
-    pub fn writes(&self) -> bool {
-        !matches!(self.run, Run::Read(_))
+    pub fn is_write(&self) -> bool {
+        !matches!(self.handler, CommandHandler::Read(_))
     }
 
-    /// Returns the keys among its arguments.
-    pub fn keys<'a>(&self, words: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
-        self.keys.among(words)
+    pub fn key_args<'a>(&self, args: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
+        self.keys.select_keys(args)
     }
 }
 
-impl Keys {
-    /// Returns the keys among `words`. Several steps of each request ask, so the usual case needs no iterator chain.
-    fn among(self, words: &[Bytes]) -> impl Iterator<Item = &Bytes> {
-        let mut first = words.first().filter(|_| self == Self::FIRST);
-        let mut others = (self != Self::FIRST).then(|| Box::new(self.search(words)));
+impl KeySpec {
+    /// Returns the keys among the arguments. Several steps of each request need them, so the usual case builds no
+    /// iterator chain.
+    fn select_keys(self, args: &[Bytes]) -> impl Iterator<Item = &Bytes> {
+        let mut first = args.first().filter(|_| self == Self::FIRST);
+        let mut others = (self != Self::FIRST).then(|| Box::new(self.select_keys_slow(args)));
         std::iter::from_fn(move || first.take().or_else(|| others.as_mut()?.next()))
     }
 
-    fn search(self, words: &[Bytes]) -> impl Iterator<Item = &Bytes> {
-        let Self { first, last, step, counted, sorts, after_streams } = self;
-        let from_behind = || (words.len() + 1).saturating_sub(last.unsigned_abs().into());
+    fn select_keys_slow(self, args: &[Bytes]) -> impl Iterator<Item = &Bytes> {
+        let Self { first, last, step, numkeys_at, has_sort_options, after_streams } = self;
+        let from_behind = || (args.len() + 1).saturating_sub(last.unsigned_abs().into());
         let end = usize::try_from(last).unwrap_or_else(|_| from_behind());
         let skipped = usize::from(first.saturating_sub(1));
-        let count = usize::from(counted).checked_sub(1).and_then(|at| words.get(at));
-        let count = count.and_then(|count| args::integer(count)).unwrap_or(0);
-        let more = words.iter().skip(counted.into()).take(usize::try_from(count).unwrap_or(0));
-        let named = words.iter().take(end).skip(skipped).step_by(usize::from(step.max(1)));
-        let sorted = key::sort::keys(if sorts { words } else { &[] });
-        let of_streams = if after_streams { stream::read::Places::of(words).keys } else { 0..0 };
-        named.chain(more).chain(sorted).chain(&words[of_streams])
+        let count = usize::from(numkeys_at).checked_sub(1).and_then(|at| args.get(at));
+        let count = count.and_then(|count| args::parse_integer(count)).unwrap_or(0);
+        let more = args.iter().skip(numkeys_at.into()).take(usize::try_from(count).unwrap_or(0));
+        let named = args.iter().take(end).skip(skipped).step_by(usize::from(step.max(1)));
+        let sorted = key::sort::option_keys(if has_sort_options { args } else { &[] });
+        let of_streams = if after_streams { stream::read::XreadArgPositions::locate(args).keys } else { 0..0 };
+        named.chain(more).chain(sorted).chain(&args[of_streams])
     }
 }
 
 /// Validates a client's call, so that nothing is logged that would fail there, or that is not in `release`, which all
 /// nodes run.
-pub fn check(call: &Call, release: Release) -> Result<&'static Operation, Failure> {
-    let operation = Operation::numbered(call.operation).ok_or("unknown command")?;
-    let (words, words_max) = (call.words.len(), limits::CALL_WORDS_MAX);
+pub fn validate_call(call: &RedisCall, release: ReleaseVersion) -> Result<&'static CommandSpec, Failure> {
+    let operation = CommandSpec::by_number(call.operation).ok_or("unknown command")?;
+    let (words, words_max) = (call.args.len(), limits::CALL_ARGS_MAX);
     if words_max < words {
-        let why =
-            format!("the command has {words} words; one has at most {words_max}, so send several");
-        return Err(Failure::limit(why));
+        let why = format!("the command has {words} words; one has at most {words_max}, so send several");
+        return Err(Failure::limit_exceeded(why));
     }
-    let mut args = Args::new(operation, &call.words);
-    let parsed = match operation.run {
-        Run::Read(parse) => parse(&mut args).map(drop),
-        Run::Write(parse) | Run::Copy(parse) => parse(&mut args).map(drop),
-        Run::Script(parse) => parse(&mut args),
-        Run::Ahead(parse) => parse(&mut args).map(drop),
+    let mut args = ArgParser::new(operation, &call.args);
+    let parsed = match operation.handler {
+        CommandHandler::Read(parse) => parse(&mut args).map(drop),
+        CommandHandler::Write(parse) | CommandHandler::Copy(parse) => parse(&mut args).map(drop),
+        CommandHandler::Script(parse) => parse(&mut args),
+        CommandHandler::Nondeterministic(parse) => parse(&mut args).map(drop),
     };
     // Redis counts the words before it reads any. A subcommand, which precedes the key, has counted its own.
-    let fits = || operation.keys == Keys::SECOND || Arity::of(operation.words).allows(words);
-    parsed.map_err(|why| if fits() { why } else { args.wrong_number() })?;
-    args.end()?;
-    let needed = OPERATION_RELEASES[usize::from(call.operation) - 1].max(args.release());
+    let fits = || operation.keys == KeySpec::SECOND || CommandArity::from_synopsis(operation.synopsis).accepts(words);
+    parsed.map_err(|why| if fits() { why } else { args.arity_error() })?;
+    args.expect_end()?;
+    let needed = OPERATION_RELEASES[usize::from(call.operation) - 1].max(args.required_release());
     // Requests wait for 0.2 by themselves, since a new cluster begins without it.
-    if release.max(Release::V0_2) < needed {
+    if release.max(ReleaseVersion::V0_2) < needed {
         let why = format!(
             "this use of '{}' needs release {needed} on all nodes; finish the upgrade first",
-            args.name()
+            args.command_name()
         );
         return Err(why.into());
     }
@@ -468,57 +453,56 @@ pub fn check(call: &Call, release: Release) -> Result<&'static Operation, Failur
 
 /// Runs read-only calls until together they exceed one call's reply or item budget, or one exceeds its own item budget.
 /// The first always gets a result; the caller must retry the rest.
-pub fn look(calls: &[Call], keyspace: &Keyspace, now: LogTime, mut context: CallContext) -> Looked {
+pub(crate) fn run_read_calls(
+    calls: &[RedisCall],
+    keyspace: &Keyspace,
+    now: LogTime,
+    mut context: CallContext,
+) -> ReadOutcome {
     let (mut outputs, mut bytes, mut due) = (Vec::with_capacity(calls.len()), 0, None);
     let (mut visited, mut built) = (0, 0);
     for call in calls {
-        let view = keyspace.view(now, context);
+        let view = keyspace.read_view(now, context);
         let steps = usize::try_from(call.string_steps()).unwrap_or(usize::MAX);
-        let output = view.visits().take(steps).map_or_else(Output::from, |()| read(call, &view));
-        (bytes, visited) = (bytes + output.bytes(), visited + view.visited());
+        let output = view.visit_budget().charge(steps).map_or_else(CallReply::from, |()| run_read_call(call, &view));
+        (bytes, visited) = (bytes + output.approx_bytes(), visited + view.visited_count());
         let ran_out = output.failed_with(FailureKind::TooManyVisits);
-        if (context.answer_bytes_max < bytes || ran_out) && !outputs.is_empty() {
+        if (context.reply_bytes_max < bytes || ran_out) && !outputs.is_empty() {
             break;
         }
         // A single value is shared, not built.
-        built += if matches!(output, Output::Bytes(_)) { 0 } else { output.bytes() };
+        built += if matches!(output, CallReply::Bytes(_)) { 0 } else { output.approx_bytes() };
         outputs.push(output);
-        due = due.max(view.due());
+        due = due.max(view.passed_deadline());
         if context.visits_max <= visited || context.built_bytes_max <= built || ran_out {
             break;
         }
-        context = context.next(context.answer_bytes_max);
+        context = context.for_next_call(context.reply_bytes_max);
     }
     due.map_or(Ok(outputs), Err)
 }
 
 /// The results of read-only calls; or the deadline of a key that is still in the state but expired by the reader's
 /// time. The state's time must then advance first, or a key could be absent in one reply and present in the next.
-pub type Looked = Result<Vec<Output>, LogTime>;
+pub type ReadOutcome = Result<Vec<CallReply>, LogTime>;
 
-/// Runs a call that reads.
-fn read(call: &Call, view: &View<'_>) -> Output {
+fn run_read_call(call: &RedisCall, view: &ReadView<'_>) -> CallReply {
     let run = || {
-        let operation = Operation::numbered(call.operation).ok_or("unknown command")?;
-        let Run::Read(parse) = operation.run else { return Err("this command writes".into()) };
-        parse(&mut Args::new(operation, &call.words))?(view)
+        let operation = CommandSpec::by_number(call.operation).ok_or("unknown command")?;
+        let CommandHandler::Read(parse) = operation.handler else { return Err("this command writes".into()) };
+        parse(&mut ArgParser::new(operation, &call.args))?(view)
     };
-    run().unwrap_or_else(Output::from)
+    run().unwrap_or_else(CallReply::from)
 }
 
 /// Runs a call of an entry.
-fn run_call(
-    call: &Call,
-    keyspace: &mut Keyspace,
-    changes: &mut Changes,
-    context: CallContext,
-) -> Output {
-    if !call.writes() {
-        let output = read(call, &keyspace.view(keyspace.now(), context));
-        return fit(output, context.answer_bytes_max).unwrap_or_else(Output::from);
+fn run_call(call: &RedisCall, keyspace: &mut Keyspace, changes: &mut EntryChanges, context: CallContext) -> CallReply {
+    if !call.is_write() {
+        let output = run_read_call(call, &keyspace.read_view(keyspace.now(), context));
+        return check_reply_size(output, context.reply_bytes_max).unwrap_or_else(CallReply::from);
     }
-    let checkpoint = keyspace.checkpoint(|| limited_keys(call), changes);
-    let output = write_if_answer_fits(call, keyspace, changes, context);
+    let checkpoint = keyspace.savepoint_for_limits(|| quota_checked_keys(call), changes);
+    let output = write_if_reply_fits(call, keyspace, changes, context);
     match keyspace.enforce_limits(checkpoint, changes) {
         Ok(()) => output,
         Err(violation) => Failure::from(&violation).into(),
@@ -527,78 +511,74 @@ fn run_call(
 
 /// Returns the keys for which a call is checked against the limits of namespaces. A consumer group records what it
 /// delivers, and must be able to drain a stream that is full.
-fn limited_keys(call: &Call) -> Vec<&[u8]> {
-    match Operation::numbered(call.operation).map(|it| it.name) {
+fn quota_checked_keys(call: &RedisCall) -> Vec<&[u8]> {
+    match CommandSpec::by_number(call.operation).map(|it| it.name) {
         Some("XREADGROUP" | "XCLAIM" | "XAUTOCLAIM") => Vec::new(),
         _ => call.keys().collect(),
     }
 }
 
-fn write_if_answer_fits(
-    call: &Call,
+fn write_if_reply_fits(
+    call: &RedisCall,
     keyspace: &mut Keyspace,
-    changes: &mut Changes,
+    changes: &mut EntryChanges,
     context: CallContext,
-) -> Output {
-    if limits::VALUE_BYTES_MAX < context.answer_bytes_max {
+) -> CallReply {
+    if limits::VALUE_BYTES_MAX < context.reply_bytes_max {
         // A write's reply is at most one value or its budget, so it is never undone.
-        return write(call, &mut keyspace.edit(changes, context));
+        return run_write_call(call, &mut keyspace.begin_write(changes, context));
     }
     let mut start = keyspace.savepoint(changes);
     call.keys().for_each(|key| start.undo.save(keyspace, key));
-    let output = write(call, &mut keyspace.edit(changes, context));
-    fit(output, context.answer_bytes_max).unwrap_or_else(|failure| {
-        keyspace.restore(start, changes);
+    let output = run_write_call(call, &mut keyspace.begin_write(changes, context));
+    check_reply_size(output, context.reply_bytes_max).unwrap_or_else(|failure| {
+        keyspace.roll_back_to(start, changes);
         failure.into()
     })
 }
 
 /// Returns a reply if it fits the budget. An error always fits.
-pub fn fit(output: Output, bytes_max: usize) -> Result<Output, Failure> {
-    let fits =
-        output.bytes() <= bytes_max || matches!(output, Output::Failed(_) | Output::Error(_));
+pub(crate) fn check_reply_size(output: CallReply, bytes_max: usize) -> Result<CallReply, Failure> {
+    let fits = output.approx_bytes() <= bytes_max || matches!(output, CallReply::Failed(_) | CallReply::Error(_));
     if fits {
         Ok(output)
     } else {
-        Err(Failure::limit("the answers are too large together; this command was not carried out"))
+        Err(Failure::limit_exceeded("the answers are too large together; this command was not carried out"))
     }
 }
 
-/// Runs a writing call from an entry.
-fn write(call: &Call, edit: &mut Edit<'_>) -> Output {
+fn run_write_call(call: &RedisCall, edit: &mut WriteView<'_>) -> CallReply {
     let mut run = || {
-        let operation = Operation::numbered(call.operation).ok_or("unknown command")?;
-        let (Run::Write(parse) | Run::Copy(parse)) = operation.run else {
+        let operation = CommandSpec::by_number(call.operation).ok_or("unknown command")?;
+        let (CommandHandler::Write(parse) | CommandHandler::Copy(parse)) = operation.handler else {
             return Err("this command does not write".into());
         };
-        parse(&mut Args::new(operation, &call.words))?(edit.by(operation.name))
+        parse(&mut ArgParser::new(operation, &call.args))?(edit.set_event_name(operation.name))
     };
-    run().unwrap_or_else(Output::from)
+    run().unwrap_or_else(CallReply::from)
 }
 
-impl Call {
-    /// Returns the keys that it names.
+impl RedisCall {
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        let keys = Operation::numbered(self.operation).map_or(Keys::NONE, |it| it.keys);
-        keys.among(&self.words).map(|key| &key[..])
+        let keys = CommandSpec::by_number(self.operation).map_or(KeySpec::NONE, |it| it.keys);
+        keys.select_keys(&self.args).map(|key| &key[..])
     }
 
-    /// Whether it may change anything.
-    pub fn writes(&self) -> bool {
-        Operation::numbered(self.operation).is_some_and(Operation::writes)
+    pub fn is_write(&self) -> bool {
+        CommandSpec::by_number(self.operation).is_some_and(CommandSpec::is_write)
     }
 
-    /// Whether nil from it stands for a missing array, which RESP2 tells from a missing string.
+    /// Whether its nil is a null array, which RESP2 distinguishes from a null string.
     pub fn returns_array(&self) -> bool {
-        Operation::numbered(self.operation).is_some_and(|it| match it.name {
-            "LPOP" | "RPOP" => 1 < self.words.len(),
+        CommandSpec::by_number(self.operation).is_some_and(|it| match it.name {
+            "LPOP" | "RPOP" => 1 < self.args.len(),
             name => matches!(name, "LMPOP" | "ZMPOP" | "XREAD" | "XREADGROUP"),
         })
     }
 
     /// Whether it may write more than its arguments and a value.
-    pub fn copies(&self) -> bool {
-        let operation = Operation::numbered(self.operation);
-        operation.is_some_and(|it| matches!(it.run, Run::Copy(_)))
+    pub(crate) fn may_amplify_writes(&self) -> bool {
+        let operation = CommandSpec::by_number(self.operation);
+        operation.is_some_and(|it| matches!(it.handler, CommandHandler::Copy(_)))
     }
 }

@@ -5,16 +5,12 @@ use std::fmt;
 use crate::failure::Failure;
 
 /// Adds decimal numbers. If neither has an exponent, the sum is exact: 0.1 + 0.2 is 0.3.
-pub fn sum(a: &[u8], b: &[u8]) -> Result<String, Failure> {
-    if let (Some(a), Some(b)) = (Decimal::parse(a), Decimal::parse(b)) {
+pub(crate) fn add_decimals(a: &[u8], b: &[u8]) -> Result<String, Failure> {
+    if let (Some(a), Some(b)) = (FixedDecimal::parse(a), FixedDecimal::parse(b)) {
         return Ok(a.plus(b).to_string());
     }
-    let sum = long_float(a)? + long_float(b)?;
-    if sum.is_finite() {
-        Ok(sum.to_string())
-    } else {
-        Err("increment would produce NaN or Infinity".into())
-    }
+    let sum = parse_long_double(a)? + parse_long_double(b)?;
+    if sum.is_finite() { Ok(sum.to_string()) } else { Err("increment would produce NaN or Infinity".into()) }
 }
 
 /// Most digits after the point, and in all.
@@ -23,12 +19,12 @@ const DIGITS_MAX: usize = 20;
 
 /// A decimal without an exponent, as a count of units of its last place.
 #[derive(Clone, Copy)]
-struct Decimal {
+struct FixedDecimal {
     units: i128,
     places: usize,
 }
 
-impl Decimal {
+impl FixedDecimal {
     fn parse(text: &[u8]) -> Option<Self> {
         let text = str::from_utf8(text).ok()?;
         let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
@@ -41,13 +37,12 @@ impl Decimal {
 
     fn plus(self, other: Self) -> Self {
         let places = self.places.max(other.places);
-        let units =
-            |it: Self| it.units * 10_i128.pow(u32::try_from(places - it.places).unwrap_or(0));
+        let units = |it: Self| it.units * 10_i128.pow(u32::try_from(places - it.places).unwrap_or(0));
         Self { units: units(self) + units(other), places }
     }
 }
 
-impl fmt::Display for Decimal {
+impl fmt::Display for FixedDecimal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let sign = if self.units < 0 { "-" } else { "" };
         let digits = format!("{:0>width$}", self.units.unsigned_abs(), width = self.places + 1);
@@ -58,39 +53,36 @@ impl fmt::Display for Decimal {
     }
 }
 
-const NOT_A_FLOAT: Failure = Failure::invalid("value is not a valid float");
+const NOT_A_FLOAT: Failure = Failure::invalid_argument("value is not a valid float");
 
 /// Reads a number that may have a fraction, or be infinite. It must not round to zero or infinity.
-pub fn float(text: &[u8]) -> Result<f64, Failure> {
-    let number = nearest(text).filter(|number| !is_lost(text, *number));
+pub fn parse_float(text: &[u8]) -> Result<f64, Failure> {
+    let number = parse_nearest_f64(text).filter(|number| !is_over_or_underflow(text, *number));
     number.ok_or(NOT_A_FLOAT)
 }
 
 /// Reads a number for which Redis uses a `long double`. It may round to zero or infinity if it fits one of those.
-pub fn long_float(text: &[u8]) -> Result<f64, Failure> {
+pub(crate) fn parse_long_double(text: &[u8]) -> Result<f64, Failure> {
     let scaled = |by: i64| -> Option<f64> {
         let text = str::from_utf8(text).ok()?;
         let (digits, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
         let exponent = exponent.parse::<i64>().ok()?.checked_add(by)?;
         format!("{digits}e{exponent}").parse().ok().map(f64::abs)
     };
-    let fits = || {
-        scaled(-4_932).is_some_and(|it| it < 1.189_731_495)
-            && scaled(4_951).is_some_and(|it| 1.823 < it)
-    };
-    let number = nearest(text).filter(|number| !is_lost(text, *number) || fits());
+    let fits = || scaled(-4_932).is_some_and(|it| it < 1.189_731_495) && scaled(4_951).is_some_and(|it| 1.823 < it);
+    let number = parse_nearest_f64(text).filter(|number| !is_over_or_underflow(text, *number) || fits());
     number.ok_or(NOT_A_FLOAT)
 }
 
 /// Reads a decimal or hexadecimal number as the nearest `f64`, which may be zero or infinite.
-pub fn nearest(text: &[u8]) -> Option<f64> {
+pub(crate) fn parse_nearest_f64(text: &[u8]) -> Option<f64> {
     let text = str::from_utf8(text).ok()?;
-    let number = text.parse::<f64>().ok().or_else(|| hexadecimal(text));
+    let number = text.parse::<f64>().ok().or_else(|| parse_hex_float(text));
     number.filter(|number| !number.is_nan())
 }
 
 /// Whether the text is neither zero nor infinite, but rounds to this number, which is.
-fn is_lost(text: &[u8], number: f64) -> bool {
+fn is_over_or_underflow(text: &[u8], number: f64) -> bool {
     if number != 0.0 && number.is_finite() {
         return false;
     }
@@ -101,7 +93,7 @@ fn is_lost(text: &[u8], number: f64) -> bool {
 }
 
 /// Reads C's notation, such as `0x1.8p3`, with up to 32 significant digits.
-fn hexadecimal(text: &str) -> Option<f64> {
+fn parse_hex_float(text: &str) -> Option<f64> {
     let sign = if text.starts_with('-') { -1.0 } else { 1.0 };
     let text = text.strip_prefix(['-', '+']).unwrap_or(text);
     let text = text.strip_prefix('0')?.strip_prefix(['x', 'X'])?;
@@ -109,15 +101,14 @@ fn hexadecimal(text: &str) -> Option<f64> {
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
     let digits = [whole, fraction].concat();
     let units = u128::from_str_radix(&digits, 16).ok().filter(|_| !digits.starts_with('+'))?;
-    let exponent =
-        i64::from(exponent.parse::<i32>().ok()?) - 4 * i64::try_from(fraction.len()).ok()?;
+    let exponent = i64::from(exponent.parse::<i32>().ok()?) - 4 * i64::try_from(fraction.len()).ok()?;
     // In two steps, because one power of two may not fit where the product does.
     let power = |of: i64| f64::from_bits((of.clamp(-1_022, 1_023) + 1_023).unsigned_abs() << 52);
     Some(sign * units as f64 * power(exponent / 2) * power(exponent - exponent / 2))
 }
 
 /// Formats a number with the fewest digits that identify it.
-pub fn shown(number: f64) -> String {
+pub fn format_float(number: f64) -> String {
     if number.is_infinite() {
         return if number < 0.0 { "-inf" } else { "inf" }.to_owned();
     }
@@ -135,7 +126,7 @@ mod tests {
 
     /// The values are those of Redis 7.0.15.
     #[test]
-    fn floats_are_read_as_redis_reads_them() {
+    fn floats_parse_as_in_redis() {
         for (text, number) in [
             ("-Infinity", f64::NEG_INFINITY),
             ("0e999", 0.0),
@@ -148,19 +139,19 @@ mod tests {
             ("0x1.00000000000008p0", 1.0),
             ("0x1.000000000000081p0", 1.0 + f64::EPSILON),
         ] {
-            assert_eq!(float(text.as_bytes()), Ok(number), "{text}");
+            assert_eq!(parse_float(text.as_bytes()), Ok(number), "{text}");
         }
         let out_of_range = ["1e400", "-1e400", "1e-400", "2e-324", "0x1p1024", "0x1p-1075"];
         for text in out_of_range.into_iter().chain(["", " 1", "nan", "0x", "0x1p", "0x+1"]) {
-            assert_eq!(float(text.as_bytes()), Err(NOT_A_FLOAT), "{text}");
+            assert_eq!(parse_float(text.as_bytes()), Err(NOT_A_FLOAT), "{text}");
         }
         let texts = ["1e4932", "1e-4940", "1.2e4932", "1e-5000"];
-        let read = texts.map(|text| long_float(text.as_bytes()).ok());
+        let read = texts.map(|text| parse_long_double(text.as_bytes()).ok());
         assert_eq!(read, [Some(f64::INFINITY), Some(0.0), None, None]);
     }
 
     #[test]
-    fn numbers_are_shown_as_redis_shows_them() {
+    fn floats_format_as_in_redis() {
         for (number, text) in [
             (0.0, "0"),
             (-1.5, "-1.5"),
@@ -171,8 +162,8 @@ mod tests {
             (-2.5e300, "-2.5e+300"),
             (f64::NEG_INFINITY, "-inf"),
         ] {
-            assert_eq!(shown(number), text);
-            assert_eq!(float(text.as_bytes()), Ok(number));
+            assert_eq!(format_float(number), text);
+            assert_eq!(parse_float(text.as_bytes()), Ok(number));
         }
     }
 }

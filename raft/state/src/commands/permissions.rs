@@ -2,47 +2,45 @@
 
 use steadfast_codec::types::Key;
 
-use super::{Operation, Run};
-use crate::entry::access::Rights;
-use crate::entry::call::Call;
+use super::{CommandHandler, CommandSpec};
+use crate::entry::access::UserRights;
+use crate::entry::call::RedisCall;
 use crate::entry::request::{KeyCommand, RequestMode, WriteRequest};
-use crate::permissions::{Denied, Need, Permission};
+use crate::permissions::{AccessDenied, CommandPermission, RequiredAccess};
 
-impl Permission {
-    /// Returns that of the operation with this number.
-    ///
-    /// # Panics
-    ///
-    /// If there is no such operation.
-    pub fn of(number: u16) -> Self {
-        let operation = Operation::numbered(number).expect("calls are of listed operations");
-        let need = match operation.run {
+impl CommandPermission {
+    /// Returns the permission for this operation number.  # Panics  If there is no such operation.
+    pub fn for_command(number: u16) -> Self {
+        let operation = CommandSpec::by_number(number).expect("calls are of listed operations");
+        let need = match operation.handler {
             // Each command of a script is checked when it runs.
-            Run::Read(_) | Run::Script(_) => Need::Read,
-            Run::Write(_) | Run::Copy(_) | Run::Ahead(_) => Need::Write,
+            CommandHandler::Read(_) | CommandHandler::Script(_) => RequiredAccess::Read,
+            CommandHandler::Write(_) | CommandHandler::Copy(_) | CommandHandler::Nondeterministic(_) => {
+                RequiredAccess::Write
+            }
         };
         Self::new(operation.name, operation.category, need)
     }
 }
 
-impl Rights {
+impl UserRights {
     /// Checks a call. A pattern of `SORT` is checked as a key is, which holds since no prefix has a star.
-    pub fn check_call(&self, call: &Call) -> Result<(), Denied> {
-        self.check(&Permission::of(call.operation), call.keys())
+    pub fn check_call(&self, call: &RedisCall) -> Result<(), AccessDenied> {
+        self.check_access(&CommandPermission::for_command(call.operation), call.keys())
     }
 
     /// Checks all that a request may do, whichever way a transaction goes. Only its conditions count as reads: that of
     /// a single command is part of the write, and `WATCH` was checked when it read.
-    pub fn check_request(&self, request: &WriteRequest) -> Result<(), Denied> {
-        let check = |permission, key: &Key| self.check(&permission, [key.as_bytes()]);
+    pub fn check_request(&self, request: &WriteRequest) -> Result<(), AccessDenied> {
+        let check = |permission, key: &Key| self.check_access(&permission, [key.as_bytes()]);
         if let RequestMode::Transaction { .. } = request.mode {
-            request.conditions.iter().try_for_each(|it| check(Permission::GET, &it.key))?;
+            request.conditions.iter().try_for_each(|it| check(CommandPermission::GET, &it.key))?;
         }
         request.all_commands().try_for_each(|command| match command {
-            KeyCommand::Get(key) => check(Permission::GET, key),
-            KeyCommand::Put { key, .. } => check(Permission::SET, key),
-            KeyCommand::Delete(key) => check(Permission::DEL, key),
-            KeyCommand::Increment(increment) => check(Permission::INCRBY, &increment.key),
+            KeyCommand::Get(key) => check(CommandPermission::GET, key),
+            KeyCommand::Put { key, .. } => check(CommandPermission::SET, key),
+            KeyCommand::Delete(key) => check(CommandPermission::DEL, key),
+            KeyCommand::Increment(increment) => check(CommandPermission::INCRBY, &increment.key),
             KeyCommand::Call(call) => self.check_call(call),
         })
     }
@@ -53,28 +51,28 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::entry::access::Grant;
+    use crate::entry::access::RoleGrant;
 
-    fn texts(words: &str) -> Vec<String> {
-        words.split_whitespace().map(str::to_owned).collect()
+    fn split_strings(args: &str) -> Vec<String> {
+        args.split_whitespace().map(str::to_owned).collect()
     }
 
-    fn grant(read: &str, write: &str, commands: &str) -> Arc<Grant> {
-        let [read, write, commands] = [read, write, commands].map(texts);
-        Arc::new(Grant { read, write, commands, ..Grant::default() })
+    fn test_grant(read: &str, write: &str, commands: &str) -> Arc<RoleGrant> {
+        let [read, write, commands] = [read, write, commands].map(split_strings);
+        Arc::new(RoleGrant { read, write, commands, ..RoleGrant::default() })
     }
 
-    fn allows(rights: &Rights, command: &str) -> bool {
-        let mut words = texts(command).into_iter();
-        let (operation, _) = Operation::named(words.next().unwrap().as_bytes()).unwrap();
-        rights.check_call(&Call { operation, words: words.map(Into::into).collect() }).is_ok()
+    fn allows_command(rights: &UserRights, command: &str) -> bool {
+        let mut words = split_strings(command).into_iter();
+        let (operation, _) = CommandSpec::by_name(words.next().unwrap().as_bytes()).unwrap();
+        rights.check_call(&RedisCall { operation, args: words.map(Into::into).collect() }).is_ok()
     }
 
     #[test]
-    fn roles_do_not_lend_each_other_commands() {
-        let rights = Rights(vec![grant("", "a:", "+@hash -hdel"), grant("b:", "c:", "+@all")]);
+    fn commands_of_one_role_do_not_apply_to_keys_of_another() {
+        let rights = UserRights(vec![test_grant("", "a:", "+@hash -hdel"), test_grant("b:", "c:", "+@all")]);
         for command in ["HSET a:1 f v", "HGET a:1 f", "GET b:1", "DEL c:1", "SORT_RO c:l GET b:*"] {
-            assert!(allows(&rights, command), "{command}");
+            assert!(allows_command(&rights, command), "{command}");
         }
         for command in [
             "HDEL a:1 f",
@@ -88,29 +86,29 @@ mod tests {
             "SORT_RO c:l GET b*",
             "XREADGROUP GROUP STREAMS c:1 STREAMS d:1 0",
         ] {
-            assert!(!allows(&rights, command), "{command}");
+            assert!(!allows_command(&rights, command), "{command}");
         }
     }
 
     #[test]
-    fn http_requests_count_as_the_commands_they_are() {
-        use Permission as P;
+    fn http_requests_are_checked_as_their_redis_commands() {
+        use CommandPermission as P;
         for permission in [P::GET, P::SET, P::INCRBY, P::DEL, P::DUMP] {
-            let (number, _) = Operation::named(permission.name.as_bytes()).unwrap();
-            assert_eq!(Permission::of(number), permission);
+            let (number, _) = CommandSpec::by_name(permission.name.as_bytes()).unwrap();
+            assert_eq!(CommandPermission::for_command(number), permission);
         }
     }
 
     #[test]
     fn a_list_is_narrowed_to_granted_prefixes() {
-        let rights = Rights(vec![grant("b/2 a/ a/x", "b/1", "+@all"), grant("c", "", "+get")]);
+        let rights = UserRights(vec![test_grant("b/2 a/ a/x", "b/1", "+@all"), test_grant("c", "", "+get")]);
         let within = |prefix: &str| {
-            let parts = rights.within(&Permission::SCAN, prefix.as_bytes());
+            let parts = rights.narrow_prefix(&CommandPermission::SCAN, prefix.as_bytes());
             parts.map(|parts| String::from_utf8(parts.join(&b' ')).unwrap())
         };
         assert_eq!(within("").unwrap(), "a/ b/1 b/2");
         assert_eq!(within("b").unwrap(), "b/1 b/2");
         assert_eq!(within("a/xy").unwrap(), "a/xy");
-        assert_eq!(within("c"), Err(Denied::Key("SCAN")));
+        assert_eq!(within("c"), Err(AccessDenied::Key("SCAN")));
     }
 }

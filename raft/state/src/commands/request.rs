@@ -4,18 +4,17 @@ use smallvec::SmallVec;
 use steadfast_codec::types::{Key, Revision, Slot};
 
 use super::run_call;
-use super::string::increment::increment;
+use super::string::increment::apply_increment;
 use crate::context::CallContext;
-use crate::entry::call::Call;
-use crate::entry::namespace::Violation;
+use crate::entry::call::RedisCall;
+use crate::entry::namespace::NamespaceViolation;
 use crate::entry::reply::{AbortReason, KeyResult, VersionedValue, WriteResult};
 use crate::entry::request::{Condition, KeyCommand, Predicate, RequestMode, WriteRequest};
-use crate::keyspace::stored::Stored;
-use crate::keyspace::{Changes, Edit, Keyspace};
+use crate::keyspace::stored::StoredKey;
+use crate::keyspace::{EntryChanges, Keyspace, WriteView};
 use crate::limit;
 
 impl WriteRequest {
-    /// Returns all keys that it names.
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         let tested = self.conditions.iter().map(|condition| condition.key.as_bytes());
         tested.chain(self.all_commands().flat_map(KeyCommand::keys))
@@ -23,13 +22,13 @@ impl WriteRequest {
 
     /// Returns the slot that decides where it runs. `None`: it is for a shard as a whole.
     pub fn slot(&self) -> Option<Slot> {
-        let slot = self.keys().next().map(Slot::of_bytes);
-        slot.or_else(|| self.calls().find_map(Call::slot))
+        let slot = self.keys().next().map(Slot::for_key_bytes);
+        slot.or_else(|| self.calls().find_map(RedisCall::slot))
     }
 
     /// Whether it contains scripts, and so must not be logged as it is.
     pub fn has_scripts(&self) -> bool {
-        self.calls().any(|call| call.script().is_some())
+        self.calls().any(|call| call.as_script().is_some())
     }
 
     pub(crate) fn conditions_hold(&self, keyspace: &Keyspace) -> bool {
@@ -39,14 +38,11 @@ impl WriteRequest {
 
 impl KeyCommand {
     fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.key()
-            .map(Key::as_bytes)
-            .into_iter()
-            .chain(self.call().into_iter().flat_map(Call::keys))
+        self.key().map(Key::as_bytes).into_iter().chain(self.as_call().into_iter().flat_map(RedisCall::keys))
     }
 
-    fn writes(&self) -> bool {
-        self.call().map_or(!matches!(self, Self::Get(_)), Call::writes)
+    fn is_write(&self) -> bool {
+        self.as_call().map_or(!matches!(self, Self::Get(_)), RedisCall::is_write)
     }
 }
 
@@ -56,13 +52,13 @@ impl Condition {
         match &self.predicate {
             Predicate::Absent => stored().is_none(),
             Predicate::Present => stored().is_some(),
-            Predicate::RevisionIs(revision) => keyspace.version(&self.key) == Some(*revision),
+            Predicate::RevisionIs(revision) => keyspace.condition_revision(&self.key) == Some(*revision),
             Predicate::ValueIs(value) => {
-                let plain = stored().and_then(Stored::plain);
+                let plain = stored().and_then(StoredKey::as_string);
                 plain.is_some_and(|plain| plain.value_bytes() == value.as_bytes())
             }
             Predicate::Unchanged { revision, since } => {
-                stored().map_or(Revision(0), Stored::revision) == *revision
+                stored().map_or(Revision(0), StoredKey::revision) == *revision
                     && !since.is_some_and(|since| keyspace.has_changed_since(&self.key, since))
             }
         }
@@ -73,26 +69,26 @@ impl Condition {
 pub(crate) fn execute(
     request: &WriteRequest,
     keyspace: &mut Keyspace,
-    changes: &mut Changes,
-) -> Result<WriteResult, Violation> {
+    changes: &mut EntryChanges,
+) -> Result<WriteResult, NamespaceViolation> {
     let succeeded = request.conditions_hold(keyspace);
     let commands = match &request.mode {
         _ if succeeded => &request.commands[..],
         RequestMode::Transaction { otherwise, .. } => &otherwise[..],
         RequestMode::Single => {
             let stored = request.conditions.first().and_then(|it| keyspace.get(&it.key));
-            return Ok(WriteResult::ConditionFailed { current: stored.map(Stored::revision) });
+            return Ok(WriteResult::ConditionFailed { current: stored.map(StoredKey::revision) });
         }
         RequestMode::Batch(_) => return Ok(WriteResult::ConditionFailed { current: None }),
     };
-    let checkpoint = keyspace.checkpoint(|| limited_keys(commands), changes);
+    let checkpoint = keyspace.savepoint_for_limits(|| namespace_limited_keys(commands), changes);
     let result = run_commands(commands, &request.mode, succeeded, keyspace, changes);
     keyspace.enforce_limits(checkpoint, changes).map(|()| result)
 }
 
 /// Returns the keys for which commands are checked together against the limits of namespaces. Calls are checked one by
 /// one.
-fn limited_keys(commands: &[KeyCommand]) -> Vec<&[u8]> {
+fn namespace_limited_keys(commands: &[KeyCommand]) -> Vec<&[u8]> {
     match commands {
         [KeyCommand::Delete(_)] => Vec::new(),
         _ => commands.iter().filter_map(KeyCommand::key).map(Key::as_bytes).collect(),
@@ -104,7 +100,7 @@ fn run_commands(
     mode: &RequestMode,
     succeeded: bool,
     keyspace: &mut Keyspace,
-    changes: &mut Changes,
+    changes: &mut EntryChanges,
 ) -> WriteResult {
     let aborts_at_limit = matches!(mode, RequestMode::Batch(options) if options.is_transaction);
     let may_abort = |command: &KeyCommand| match command {
@@ -115,16 +111,14 @@ fn run_commands(
     // A command that fails has changed nothing, so only those before the last that may abort are ever undone.
     let undoable = commands.iter().rposition(may_abort).unwrap_or(0);
     let mut start = (0 < undoable).then(|| keyspace.savepoint(changes));
-    let (before, mut context) = (keyspace.applied(), CallContext::of(mode));
+    let (before, mut context) = (keyspace.revision(), CallContext::of(mode));
     let mut results = SmallVec::with_capacity(commands.len());
     for (index, command) in commands.iter().enumerate() {
-        if let Some(start) = start.as_mut().filter(|_| index < undoable && command.writes()) {
+        if let Some(start) = start.as_mut().filter(|_| index < undoable && command.is_write()) {
             command.keys().for_each(|key| start.undo.save(keyspace, key));
         }
         let aborted = match run_command(command, before, keyspace, changes, &mut context) {
-            Ok(KeyResult::Output(output))
-                if aborts_at_limit && let Some(why) = limit::aborting(&output) =>
-            {
+            Ok(KeyResult::Output(output)) if aborts_at_limit && let Some(why) = limit::abort_error_for(&output) => {
                 WriteResult::executed([KeyResult::Output(why.into())])
             }
             Ok(result) => {
@@ -137,11 +131,11 @@ fn run_commands(
             }
         };
         if let Some(start) = start {
-            keyspace.restore(start, changes);
+            keyspace.roll_back_to(start, changes);
         }
         return aborted;
     }
-    let changed = matches!(mode, RequestMode::Transaction { .. }) && before < keyspace.applied();
+    let changed = matches!(mode, RequestMode::Transaction { .. }) && before < keyspace.revision();
     WriteResult::Executed { succeeded, changed, results }
 }
 
@@ -150,36 +144,34 @@ fn run_command(
     command: &KeyCommand,
     before: Revision,
     keyspace: &mut Keyspace,
-    changes: &mut Changes,
+    changes: &mut EntryChanges,
     context: &mut CallContext,
 ) -> Result<KeyResult, AbortReason> {
-    let room = context.answer_bytes_max;
-    let mut edit = keyspace.edit(changes, *context).continuing(before);
+    let room = context.reply_bytes_max;
+    let mut edit = keyspace.begin_write(changes, *context).continuing_mutation(before);
     Ok(match command {
         KeyCommand::Get(key) => {
-            let found = get(&edit, key)?;
+            let found = get_versioned_value(&edit, key)?;
             let bytes = found.as_ref().map_or(0, |found| found.value.as_bytes().len());
-            context.answer_bytes_max = room.checked_sub(bytes).ok_or(AbortReason::TooMuchFound)?;
+            context.reply_bytes_max = room.checked_sub(bytes).ok_or(AbortReason::ReadTooLarge)?;
             KeyResult::Found(found)
         }
         KeyCommand::Put { key, value, ttl } => {
-            let deadline = ttl.map(|ttl| edit.deadline(ttl)).or_else(|| edit.default_deadline(key));
-            KeyResult::Stored { created: !edit.by("SET").put(key, value, deadline), deadline }
+            let deadline = ttl.map(|ttl| edit.deadline_after(ttl)).or_else(|| edit.default_deadline(key));
+            KeyResult::Stored { created: !edit.set_event_name("SET").put(key, value, deadline), deadline }
         }
-        KeyCommand::Delete(key) => KeyResult::Deleted { existed: edit.by("DEL").remove(key) },
-        KeyCommand::Increment(asked) => {
-            KeyResult::Incremented(increment(edit.by("INCRBY"), asked)?)
-        }
+        KeyCommand::Delete(key) => KeyResult::Deleted { existed: edit.set_event_name("DEL").remove(key) },
+        KeyCommand::Increment(asked) => KeyResult::Incremented(apply_increment(edit.set_event_name("INCRBY"), asked)?),
         KeyCommand::Call(call) => {
             let output = run_call(call, keyspace, changes, *context);
-            *context = context.next(room.saturating_sub(output.bytes()));
+            *context = context.for_next_call(room.saturating_sub(output.approx_bytes()));
             KeyResult::Output(output)
         }
     })
 }
 
-fn get(edit: &Edit<'_>, key: &Key) -> Result<Option<VersionedValue>, AbortReason> {
+fn get_versioned_value(edit: &WriteView<'_>, key: &Key) -> Result<Option<VersionedValue>, AbortReason> {
     let Some(stored) = edit.get(key) else { return Ok(None) };
-    let value = stored.plain().ok_or(AbortReason::NoValue)?.value();
+    let value = stored.as_string().ok_or(AbortReason::WrongType)?.value();
     Ok(Some(VersionedValue { value, revision: stored.revision(), deadline: stored.deadline() }))
 }

@@ -4,35 +4,34 @@
 use bytes::Bytes;
 use steadfast_codec::types::Key;
 
-use super::Read;
-use super::args::{Args, SYNTAX_ERROR, cursor};
-use super::hash::Seen;
-use super::pattern::matches;
+use super::ReadFn;
+use super::args::{ArgParser, SYNTAX_ERROR, parse_cursor};
+use super::glob::glob_matches;
+use super::hash::HashReadView;
 use crate::context::VisitBudget;
-use crate::entry::call::Output;
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::View;
-use crate::values::map::{Map, Pair};
+use crate::keyspace::ReadView;
+use crate::values::map::{FieldMap, FieldPair};
 
-/// The arguments of all these commands.
-pub const WORDS: &str = "key cursor [MATCH pattern] [COUNT count]";
+pub(crate) const SCAN_SYNOPSIS: &str = "key cursor [MATCH pattern] [COUNT count]";
 
 #[derive(Debug)]
-struct Asked {
+struct CollectionScanArgs {
     key: Key,
     cursor: u64,
     pattern: Option<Bytes>,
     count: usize,
 }
 
-impl Asked {
-    fn parse(args: &mut Args<'_>) -> Result<Self, Failure> {
-        let (key, cursor) = (args.key()?, cursor(args.bytes()?)?);
+impl CollectionScanArgs {
+    fn parse(args: &mut ArgParser<'_>) -> Result<Self, Failure> {
+        let (key, cursor) = (args.next_key()?, parse_cursor(args.next_bytes()?)?);
         let (mut pattern, mut count) = (None, 10);
-        while let Some(option) = args.option() {
+        while let Some(option) = args.next_option() {
             match option.as_str() {
-                "MATCH" if 0 < args.left() => pattern = Some(args.bytes()?.clone()),
-                "COUNT" if 0 < args.left() => count = args.integer()?,
+                "MATCH" if 0 < args.remaining() => pattern = Some(args.next_bytes()?.clone()),
+                "COUNT" if 0 < args.remaining() => count = args.next_integer()?,
                 _ => return Err(SYNTAX_ERROR),
             }
         }
@@ -41,117 +40,112 @@ impl Asked {
     }
 }
 
-/// Finds the names of a collection.
-type Find = for<'a> fn(&'a View<'_>, &Key) -> Result<Option<Names<'a>>, Failure>;
+type FindMembersFn = for<'a> fn(&'a ReadView<'_>, &Key) -> Result<Option<MemberSource<'a>>, Failure>;
 
-/// The names of a collection.
 #[derive(Clone, Copy, Debug)]
-pub enum Names<'a> {
+pub enum MemberSource<'a> {
     /// Of a set, or a sorted one.
-    Members(&'a Map),
+    Members(&'a FieldMap),
     /// Of a hash, whose fields may have expired.
-    Fields(Seen<'a>),
+    Fields(HashReadView<'a>),
 }
 
-impl<'a> Names<'a> {
-    fn stored(self) -> &'a Map {
+impl<'a> MemberSource<'a> {
+    fn stored_map(self) -> &'a FieldMap {
         match self {
             Self::Members(map) => map,
-            Self::Fields(fields) => fields.stored(),
+            Self::Fields(fields) => fields.stored_fields(),
         }
     }
 
-    fn has(self, name: &[u8]) -> bool {
+    fn is_live(self, name: &[u8]) -> bool {
         match self {
             Self::Members(_) => true,
-            Self::Fields(fields) => fields.has(name),
+            Self::Fields(fields) => fields.is_live(name),
         }
     }
 
     /// Returns the live entries, if some stored ones have expired.
-    fn left(self, mut visits: VisitBudget<'_>) -> Result<Option<Vec<Pair<'a>>>, Failure> {
+    fn live_if_any_expired(self, mut visits: VisitBudget<'_>) -> Result<Option<Vec<FieldPair<'a>>>, Failure> {
         let Self::Fields(fields) = self else { return Ok(None) };
-        if fields.count() == fields.stored().len() {
+        if fields.live_count() == fields.stored_fields().len() {
             return Ok(None);
         }
-        visits.take(fields.stored().len())?;
+        visits.charge(fields.stored_fields().len())?;
         Ok(Some(fields.iter().collect()))
     }
 }
 
-/// Returns a part of a collection, each name with what `value` makes of its value.
-pub fn scan(
-    args: &mut Args<'_>,
-    find: Find,
-    value: fn(Pair<'_>) -> Option<Output>,
-) -> Result<Read, Failure> {
-    let Asked { key, cursor, pattern, count } = Asked::parse(args)?;
+/// Parses a collection scan. `value` renders the value of each returned name.
+pub(crate) fn parse_collection_scan(
+    args: &mut ArgParser<'_>,
+    find: FindMembersFn,
+    value: fn(FieldPair<'_>) -> Option<CallReply>,
+) -> Result<ReadFn, Failure> {
+    let CollectionScanArgs { key, cursor, pattern, count } = CollectionScanArgs::parse(args)?;
     Ok(Box::new(move |view| {
         // A name may be as long as a value, and come with one.
-        let bytes = view.room().bytes() / 2;
+        let bytes = view.reply_budget().remaining_bytes() / 2;
         let found = find(view, &key)?;
-        let part = found.map(|names| names.stored().scan(cursor, count, bytes));
+        let part = found.map(|names| names.stored_map().scan(cursor, count, bytes));
         let (page, next) = part.unwrap_or_default();
-        let is_wanted = |pair: &Pair<'_>| {
+        let is_wanted = |pair: &FieldPair<'_>| {
             let name = pair.name.bytes();
-            found.is_some_and(|names| names.has(name))
-                && pattern.as_ref().is_none_or(|pattern| matches(pattern, name))
+            found.is_some_and(|names| names.is_live(name))
+                && pattern.as_ref().is_none_or(|pattern| glob_matches(pattern, name))
         };
-        let shown = |pair: Pair<'_>| {
-            std::iter::once(Output::Bytes(pair.name.to_bytes())).chain(value(pair))
-        };
+        let shown = |pair: FieldPair<'_>| std::iter::once(CallReply::Bytes(pair.name.to_bytes())).chain(value(pair));
         let items = page.into_iter().filter(is_wanted).flat_map(shown).collect();
-        Ok(Output::List(vec![Output::Bytes(next.to_string().into()), Output::List(items)]))
+        Ok(CallReply::List(vec![CallReply::Bytes(next.to_string().into()), CallReply::List(items)]))
     }))
 }
 
-/// Returns a name that is chosen at random, or several; and with `option` what `value` makes of their values.
-pub fn random(
-    args: &mut Args<'_>,
+/// Parses a request for one or more random names. With `option`, `value` renders their values.
+pub(crate) fn parse_random_member(
+    args: &mut ArgParser<'_>,
     option: &'static str,
-    find: Find,
-    value: fn(Pair<'_>) -> Output,
-) -> Result<Read, Failure> {
-    let key = args.key()?;
-    let count = if 0 < args.left() { Some(args.integer()?) } else { None };
+    find: FindMembersFn,
+    value: fn(FieldPair<'_>) -> CallReply,
+) -> Result<ReadFn, Failure> {
+    let key = args.next_key()?;
+    let count = if 0 < args.remaining() { Some(args.next_integer()?) } else { None };
     if count == Some(i64::MIN) {
-        return Err(Failure::invalid(
+        return Err(Failure::invalid_argument(
             "value is out of range, value must between -9223372036854775807 and 9223372036854775807",
         ));
     }
     args.expect_at_most(1)?;
-    let with_values = match args.option() {
+    let with_values = match args.next_option() {
         None => false,
-        Some(word) if word == option => true,
+        Some(arg) if arg == option => true,
         Some(_) => return Err(SYNTAX_ERROR),
     };
     if with_values && count.is_some_and(|count| i64::MAX / 2 < count.abs()) {
-        return Err(Failure::invalid("value is out of range"));
+        return Err(Failure::invalid_argument("value is out of range"));
     }
     Ok(Box::new(move |view| {
-        let (names, mut room) = (find(view, &key)?, view.room());
-        let name = |pair: Pair<'_>| Output::Bytes(pair.name.to_bytes());
+        let (names, mut room) = (find(view, &key)?, view.reply_budget());
+        let name = |pair: FieldPair<'_>| CallReply::Bytes(pair.name.to_bytes());
         let Some(names) = names else {
-            return Ok(if count.is_some() { Output::List(Vec::new()) } else { Output::Nil });
+            return Ok(if count.is_some() { CallReply::List(Vec::new()) } else { CallReply::Nil });
         };
-        let left = names.left(view.visits())?;
-        let len = left.as_ref().map_or(names.stored().len(), Vec::len);
-        let drawn = view.seeded_random().items(count.unwrap_or(1), len, view.visits())?;
+        let left = names.live_if_any_expired(view.visit_budget())?;
+        let len = left.as_ref().map_or(names.stored_map().len(), Vec::len);
+        let drawn = view.seeded_rng().pick_indexes(count.unwrap_or(1), len, view.visit_budget())?;
         let pairs = drawn.into_iter().filter_map(|at| match &left {
-            None => names.stored().at(at),
+            None => names.stored_map().get_at(at),
             Some(left) => left.get(at).copied(),
         });
         let instead = "ask for fewer at once";
         if with_values {
-            let both = pairs.map(|pair| {
-                Ok((room.take(name(pair), instead)?, room.take(value(pair), instead)?))
-            });
-            return Ok(Output::Pairs(both.collect::<Result<_, Failure>>()?));
+            let both = pairs
+                .map(|pair| Ok((room.charge_reply(name(pair), instead)?, room.charge_reply(value(pair), instead)?)));
+            return Ok(CallReply::Pairs(both.collect::<Result<_, Failure>>()?));
         }
-        let mut names = pairs.map(|pair| room.take(name(pair), instead));
+        let mut names = pairs.map(|pair| room.charge_reply(name(pair), instead));
         match count {
-            None => names.next().unwrap_or(Ok(Output::Nil)),
-            Some(_) => Ok(Output::List(names.collect::<Result<_, _>>()?)),
+            None => names.next().unwrap_or(Ok(CallReply::Nil)),
+            Some(_) => Ok(CallReply::List(names.collect::<Result<_, _>>()?)),
         }
     }))
 }

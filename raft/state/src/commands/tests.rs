@@ -1,6 +1,6 @@
 //! Properties of all operations. The scripts in `state/scripts` test what each one does.
 
-use super::{OPERATIONS, Operation};
+use super::{CommandSpec, OPERATIONS};
 
 /// Logs store these numbers. New operations come last.
 const NUMBERS: &str = "1 DELPREFIX, 2 EXPIRE, 3 PEXPIRE, 4 EXPIREAT, 5 PEXPIREAT, 6 PERSIST, 7 TTL, 8 PTTL, \
@@ -37,9 +37,9 @@ const NUMBERS: &str = "1 DELPREFIX, 2 EXPIRE, 3 PEXPIRE, 4 EXPIREAT, 5 PEXPIREAT
      199 BF.MEXISTS, 200 BF.CARD, 201 BF.INFO, 202 PFMERGE, 203 FCALL, 204 FCALL_RO, 205 DELIFEQ";
 
 #[test]
-fn operations_keep_their_numbers() {
+fn command_numbers_are_stable() {
     let numbered = OPERATIONS.iter().zip(1..).map(|(it, number)| {
-        let (found, _) = Operation::named(it.name.as_bytes()).expect("it is listed");
+        let (found, _) = CommandSpec::by_name(it.name.as_bytes()).expect("it is listed");
         assert_eq!(found, number, "{} is there twice", it.name);
         format!("{number} {}", it.name)
     });

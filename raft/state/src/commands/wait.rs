@@ -7,41 +7,38 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Operation;
-use super::args::wait_timeout;
-use super::stream::read::{Places, patience_ms};
-use crate::entry::call::Call;
+use super::CommandSpec;
+use super::args::parse_block_timeout;
+use super::stream::read::{XreadArgPositions, parse_block_ms};
+use crate::entry::call::RedisCall;
 
 /// What a client waits for, and for how long.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wait {
+pub struct BlockingSpec {
     /// How long at most. `None`: for ever.
-    pub longest: Option<Duration>,
-    /// What it waits for: any of it will do.
-    pub awaited: Vec<Awaited>,
+    pub timeout: Option<Duration>,
+    /// The keys that it waits for; any one suffices.
+    pub keys: Vec<BlockedKey>,
 }
 
-/// Something under a key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Awaited {
-    /// The key.
+pub struct BlockedKey {
     pub key: Bytes,
     /// Reports what is available: a count of items that clients consume, or any other non-nil for all clients.
-    pub count: Call,
+    pub probe: RedisCall,
 }
 
-impl Awaited {
-    fn new(key: &Bytes, count: &str, words: &[&[u8]]) -> Self {
-        let (operation, _) = Operation::named(count.as_bytes()).expect("it is listed");
+impl BlockedKey {
+    fn new(key: &Bytes, count: &str, args: &[&[u8]]) -> Self {
+        let (operation, _) = CommandSpec::by_name(count.as_bytes()).expect("it is listed");
         // A slice would pin the whole read buffer.
-        let words = words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
-        Self { key: Bytes::copy_from_slice(key), count: Call { operation, words } }
+        let args = args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
+        Self { key: Bytes::copy_from_slice(key), probe: RedisCall { operation, args } }
     }
 }
 
-/// The argument layout of a blocking call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
+enum BlockingArgLayout {
     /// `key [key ...] timeout`
     Keys,
     /// `timeout numkeys key [key ...] ...`
@@ -50,9 +47,9 @@ enum Form {
     Move,
 }
 
-impl Form {
+impl BlockingArgLayout {
     /// Returns a blocking operation's layout, and the command that counts a key's items.
-    fn of(operation: &Operation) -> Option<(Self, &'static str)> {
+    fn for_command(operation: &CommandSpec) -> Option<(Self, &'static str)> {
         Some(match operation.name {
             "BLPOP" | "BRPOP" => (Self::Keys, "LLEN"),
             "BLMPOP" => (Self::Counted, "LLEN"),
@@ -64,75 +61,75 @@ impl Form {
     }
 }
 
-impl Call {
-    /// Returns what the client waits for if there is nothing, if it blocks.
-    pub fn wait(&self) -> Option<Wait> {
-        let operation = Operation::numbered(self.operation)?;
+impl RedisCall {
+    /// Returns what the call waits for when there is no data, if it blocks.
+    pub fn blocking_spec(&self) -> Option<BlockingSpec> {
+        let operation = CommandSpec::by_number(self.operation)?;
         if operation.keys.after_streams {
-            return self.wait_for_entries();
+            return self.stream_blocking_spec();
         }
-        let (form, length) = Form::of(operation)?;
-        let timeout = if form == Form::Counted { self.words.first() } else { self.words.last() };
-        let longest = wait_timeout(timeout?).ok().filter(|longest| !longest.is_zero());
-        let keys = operation.keys(&self.words);
-        let keys = keys.take(if form == Form::Move { 1 } else { usize::MAX });
-        let awaited = keys.map(|key| Awaited::new(key, length, &[key])).collect();
-        Some(Wait { longest, awaited })
+        let (form, length) = BlockingArgLayout::for_command(operation)?;
+        let timeout = if form == BlockingArgLayout::Counted { self.args.first() } else { self.args.last() };
+        let longest = parse_block_timeout(timeout?).ok().filter(|longest| !longest.is_zero());
+        let keys = operation.key_args(&self.args);
+        let keys = keys.take(if form == BlockingArgLayout::Move { 1 } else { usize::MAX });
+        let awaited = keys.map(|key| BlockedKey::new(key, length, &[key])).collect();
+        Some(BlockingSpec { timeout: longest, keys: awaited })
     }
 
-    fn wait_for_entries(&self) -> Option<Wait> {
-        let (places, words) = (Places::of(&self.words), &self.words);
-        let longest = patience_ms(words.get(places.wait_timeout?)?).ok()?;
-        let (keys, ids) = (&words[places.keys.clone()], &words[places.keys.end..]);
-        let group = places.group.and_then(|at| words.get(at));
+    fn stream_blocking_spec(&self) -> Option<BlockingSpec> {
+        let (places, args) = (XreadArgPositions::locate(&self.args), &self.args);
+        let timeout = parse_block_ms(args.get(places.wait_timeout?)?).ok()?;
+        let (keys, ids) = (&args[places.keys.clone()], &args[places.keys.end..]);
+        let group = places.group.and_then(|at| args.get(at));
         if group.is_some() && ids.iter().any(|id| id != ">") {
             // A consumer's pending entries either exist or not: reading them never blocks.
             return None;
         }
         let awaited = keys.iter().zip(ids).map(|(key, id)| match group {
-            Some(group) => Awaited::new(key, "XUNREAD", &[key, group]),
-            None => Awaited::new(key, "XREAD", &[b"COUNT", b"1", b"STREAMS", key, id]),
+            Some(group) => BlockedKey::new(key, "XUNREAD", &[key, group]),
+            None => BlockedKey::new(key, "XREAD", &[b"COUNT", b"1", b"STREAMS", key, id]),
         });
-        let longest = (0 < longest).then_some(Duration::from_millis(longest));
-        Some(Wait { longest, awaited: awaited.collect() })
+        let timeout = (0 < timeout).then_some(Duration::from_millis(timeout));
+        Some(BlockingSpec { timeout, keys: awaited.collect() })
     }
 
     /// Returns the positions of ids that mean the stream's last entry, each with the call that resolves it. A client
     /// waiting for new entries must know after which id.
-    pub fn open_ends(&self) -> Vec<(usize, Self)> {
-        let is_read = Operation::numbered(self.operation).is_some_and(|it| it.name == "XREAD");
-        let keys = if is_read { Places::of(&self.words).keys } else { 0..0 };
-        let open = keys.clone().filter(|at| self.words[at + keys.len()] == "$");
+    pub fn unresolved_last_ids(&self) -> Vec<(usize, Self)> {
+        let is_read = CommandSpec::by_number(self.operation).is_some_and(|it| it.name == "XREAD");
+        let keys = if is_read { XreadArgPositions::locate(&self.args).keys } else { 0..0 };
+        let open = keys.clone().filter(|at| self.args[at + keys.len()] == "$");
         open.map(|at| {
-            let Awaited { count, .. } =
-                Awaited::new(&self.words[at], "XINFO", &[b"STREAM", &self.words[at]]);
-            (at + keys.len(), count)
+            let BlockedKey { probe, .. } = BlockedKey::new(&self.args[at], "XINFO", &[b"STREAM", &self.args[at]]);
+            (at + keys.len(), probe)
         })
         .collect()
     }
 
     /// Returns the same call restricted to `key`, one of the awaited keys.
-    pub fn of_one(&self, key: &Bytes) -> Self {
-        let keys = Places::of(&self.words).keys;
-        if Operation::numbered(self.operation).is_some_and(|it| it.keys.after_streams)
-            && let Some(at) = keys.clone().find(|at| self.words[*at] == *key)
+    pub fn restrict_to_key(&self, key: &Bytes) -> Self {
+        let keys = XreadArgPositions::locate(&self.args).keys;
+        if CommandSpec::by_number(self.operation).is_some_and(|it| it.keys.after_streams)
+            && let Some(at) = keys.clone().find(|at| self.args[*at] == *key)
         {
-            let one = [&self.words[at], &self.words[at + keys.len()]];
-            let words = self.words[..keys.start].iter().chain(one).cloned().collect();
-            return Self { operation: self.operation, words };
+            let one = [&self.args[at], &self.args[at + keys.len()]];
+            let args = self.args[..keys.start].iter().chain(one).cloned().collect();
+            return Self { operation: self.operation, args };
         }
-        let form = Operation::numbered(self.operation).and_then(Form::of).map(|(form, _)| form);
-        let (operation, words) = (self.operation, &self.words);
-        let words = match form {
-            Some(Form::Keys) => [key].into_iter().chain(words.last()).cloned().collect(),
-            Some(Form::Counted) => {
+        let form =
+            CommandSpec::by_number(self.operation).and_then(BlockingArgLayout::for_command).map(|(form, _)| form);
+        let (operation, args) = (self.operation, &self.args);
+        let args = match form {
+            Some(BlockingArgLayout::Keys) => [key].into_iter().chain(args.last()).cloned().collect(),
+            Some(BlockingArgLayout::Counted) => {
                 let keys = self.keys().count();
-                let one = [words[0].clone(), Bytes::from_static(b"1"), key.clone()];
-                one.into_iter().chain(words[2 + keys..].iter().cloned()).collect()
+                let one = [args[0].clone(), Bytes::from_static(b"1"), key.clone()];
+                one.into_iter().chain(args[2 + keys..].iter().cloned()).collect()
             }
-            Some(Form::Move) | None => words.clone(),
+            Some(BlockingArgLayout::Move) | None => args.clone(),
         };
-        Self { operation, words }
+        Self { operation, args }
     }
 }
 
@@ -140,53 +137,51 @@ impl Call {
 mod tests {
     use super::*;
 
-    fn call(text: &'static str) -> Call {
+    fn parse_call(text: &'static str) -> RedisCall {
         let mut words = text.split(' ').map(Bytes::from);
-        let (operation, _) =
-            Operation::named(&words.next().expect("a name")).expect("it is listed");
-        let call = Call { operation, words: words.collect() };
-        crate::commands::check(&call, steadfast_codec::types::Release::LATEST)
-            .expect("it is right");
+        let (operation, _) = CommandSpec::by_name(&words.next().expect("a name")).expect("it is listed");
+        let call = RedisCall { operation, args: words.collect() };
+        crate::commands::validate_call(&call, steadfast_codec::types::ReleaseVersion::LATEST).expect("it is right");
         call
     }
 
     #[track_caller]
-    fn check(text: &'static str, keys: &'static str, length: &str, ms: u64, of_b: &'static str) {
-        let wait = call(text).wait().expect("it waits");
-        let of = |key: &'static str| Awaited::new(&key.into(), length, &[key.as_bytes()]);
-        assert_eq!(wait.awaited, keys.split(' ').map(of).collect::<Vec<_>>());
-        assert_eq!(wait.longest, (0 < ms).then_some(Duration::from_millis(ms)));
-        assert_eq!(call(text).of_one(&Bytes::from_static(b"b")), call(of_b));
+    fn assert_blocks_on(text: &'static str, keys: &'static str, length: &str, ms: u64, of_b: &'static str) {
+        let wait = parse_call(text).blocking_spec().expect("it waits");
+        let of = |key: &'static str| BlockedKey::new(&key.into(), length, &[key.as_bytes()]);
+        assert_eq!(wait.keys, keys.split(' ').map(of).collect::<Vec<_>>());
+        assert_eq!(wait.timeout, (0 < ms).then_some(Duration::from_millis(ms)));
+        assert_eq!(parse_call(text).restrict_to_key(&Bytes::from_static(b"b")), parse_call(of_b));
     }
 
     #[test]
-    fn calls_say_what_their_clients_wait_for() {
-        check("BLPOP a b 0", "a b", "LLEN", 0, "BLPOP b 0");
-        check("BRPOP b 0.25", "b", "LLEN", 250, "BRPOP b 0.25");
-        check("BZPOPMAX a b c 1e-9", "a b c", "ZCARD", 1, "BZPOPMAX b 1e-9");
-        check("BLMOVE a b LEFT RIGHT 2", "a", "LLEN", 2_000, "BLMOVE a b LEFT RIGHT 2");
-        check("BRPOPLPUSH a b 0", "a", "LLEN", 0, "BRPOPLPUSH a b 0");
+    fn blocking_calls_report_their_keys_and_timeout() {
+        assert_blocks_on("BLPOP a b 0", "a b", "LLEN", 0, "BLPOP b 0");
+        assert_blocks_on("BRPOP b 0.25", "b", "LLEN", 250, "BRPOP b 0.25");
+        assert_blocks_on("BZPOPMAX a b c 1e-9", "a b c", "ZCARD", 1, "BZPOPMAX b 1e-9");
+        assert_blocks_on("BLMOVE a b LEFT RIGHT 2", "a", "LLEN", 2_000, "BLMOVE a b LEFT RIGHT 2");
+        assert_blocks_on("BRPOPLPUSH a b 0", "a", "LLEN", 0, "BRPOPLPUSH a b 0");
         let one = "BLMPOP 1 1 b LEFT COUNT 3";
-        check("BLMPOP 1 3 a b c LEFT COUNT 3", "a b c", "LLEN", 1_000, one);
-        check("BZMPOP 0 1 b MIN", "b", "ZCARD", 0, "BZMPOP 0 1 b MIN");
-        assert_eq!(call("LPOP a").wait(), None);
+        assert_blocks_on("BLMPOP 1 3 a b c LEFT COUNT 3", "a b c", "LLEN", 1_000, one);
+        assert_blocks_on("BZMPOP 0 1 b MIN", "b", "ZCARD", 0, "BZMPOP 0 1 b MIN");
+        assert_eq!(parse_call("LPOP a").blocking_spec(), None);
     }
 
     #[test]
-    fn calls_say_which_entries_their_clients_wait_for() {
-        let wait = call("XREAD COUNT 5 BLOCK 20 STREAMS a b 1-1 $").wait().expect("it waits");
-        let of = |key: &'static str, count| Awaited { key: key.into(), count: call(count) };
+    fn blocking_stream_reads_report_the_awaited_ids() {
+        let wait = parse_call("XREAD COUNT 5 BLOCK 20 STREAMS a b 1-1 $").blocking_spec().expect("it waits");
+        let of = |key: &'static str, count| BlockedKey { key: key.into(), probe: parse_call(count) };
         let (a, b) = ("XREAD COUNT 1 STREAMS a 1-1", "XREAD COUNT 1 STREAMS b $");
-        assert_eq!(wait.awaited, [of("a", a), of("b", b)]);
-        assert_eq!(wait.longest, Some(Duration::from_millis(20)));
-        let asked = call("XREAD COUNT 5 BLOCK 20 STREAMS a b 1-1 $");
-        assert_eq!(asked.of_one(&"b".into()), call("XREAD COUNT 5 BLOCK 20 STREAMS b $"));
-        assert_eq!(asked.open_ends(), [(8, call("XINFO STREAM b"))]);
-        let asked = call("XREADGROUP GROUP streams c BLOCK 0 STREAMS a >");
-        let wait = asked.wait().expect("it waits");
-        assert_eq!(wait, Wait { longest: None, awaited: vec![of("a", "XUNREAD a streams")] });
+        assert_eq!(wait.keys, [of("a", a), of("b", b)]);
+        assert_eq!(wait.timeout, Some(Duration::from_millis(20)));
+        let asked = parse_call("XREAD COUNT 5 BLOCK 20 STREAMS a b 1-1 $");
+        assert_eq!(asked.restrict_to_key(&"b".into()), parse_call("XREAD COUNT 5 BLOCK 20 STREAMS b $"));
+        assert_eq!(asked.unresolved_last_ids(), [(8, parse_call("XINFO STREAM b"))]);
+        let asked = parse_call("XREADGROUP GROUP streams c BLOCK 0 STREAMS a >");
+        let wait = asked.blocking_spec().expect("it waits");
+        assert_eq!(wait, BlockingSpec { timeout: None, keys: vec![of("a", "XUNREAD a streams")] });
         for at_once in ["XREAD STREAMS a $", "XREADGROUP GROUP g c BLOCK 0 STREAMS a 0"] {
-            assert_eq!(call(at_once).wait(), None);
+            assert_eq!(parse_call(at_once).blocking_spec(), None);
         }
     }
 }

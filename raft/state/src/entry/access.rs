@@ -6,29 +6,22 @@ use std::sync::Arc;
 
 use steadfast_codec::{Encode, layout};
 
-/// All users and roles of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Users {
+pub struct UserDirectory {
     /// Incremented by every change.
     pub version: u64,
-    /// The roles, by name.
-    pub roles: BTreeMap<String, Arc<Grant>>,
-    /// The users, by name.
-    pub users: BTreeMap<String, User>,
+    pub roles: BTreeMap<String, Arc<RoleGrant>>,
+    pub users: BTreeMap<String, UserRecord>,
 }
 
-/// A person or a program that logs in.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct User {
-    /// Whether it may log in.
+pub struct UserRecord {
     pub is_enabled: bool,
-    /// Its roles.
     pub roles: BTreeSet<String>,
     /// Its direct grants, from `ACL SETUSER`.
-    pub own: Arc<Grant>,
+    pub direct_grant: Arc<RoleGrant>,
     /// One salt for all its passwords, so that a login costs one hash.
     pub salt: [u8; 16],
-    /// Its passwords.
     pub passwords: BTreeSet<SecretHash>,
     /// Its tokens. During a rotation, the old and the new one have the same name.
     pub tokens: Vec<UserToken>,
@@ -49,9 +42,8 @@ pub struct UserToken {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SecretHash(pub [u8; 32]);
 
-/// What a role allows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Grant {
+pub struct RoleGrant {
     /// Everything, whatever the other fields say: a user manager could grant itself the rest.
     pub is_admin: bool,
     /// Prefixes of keys that may be read.
@@ -66,9 +58,8 @@ pub struct Grant {
     pub commands: Vec<String>,
 }
 
-/// All that one user is granted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rights(pub Vec<Arc<Grant>>);
+pub struct UserRights(pub Vec<Arc<RoleGrant>>);
 
 impl fmt::Debug for SecretHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -77,46 +68,43 @@ impl fmt::Debug for SecretHash {
 }
 
 impl UserToken {
-    /// Whether it has not expired yet.
     pub fn is_valid(&self, now_ms: u64) -> bool {
         self.expires_at_ms.is_none_or(|at_ms| now_ms < at_ms)
     }
 }
 
-impl User {
+impl UserRecord {
     /// Whether the password or token of this hash logs it in.
-    pub fn accepts(&self, hash: &SecretHash, now_ms: u64) -> bool {
+    pub fn accepts_secret(&self, hash: &SecretHash, now_ms: u64) -> bool {
         let is_it = |token: &UserToken| token.hash == *hash && token.is_valid(now_ms);
         self.is_enabled && (self.passwords.contains(hash) || self.tokens.iter().any(is_it))
     }
 }
 
-impl Users {
+impl UserDirectory {
     /// Returns a user's rights, from its roles and its direct grants.
-    pub fn rights(&self, user: &User) -> Rights {
+    pub fn rights_of(&self, user: &UserRecord) -> UserRights {
         let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
-        Rights(roles.chain([&user.own]).cloned().collect())
+        UserRights(roles.chain([&user.direct_grant]).cloned().collect())
     }
 
-    /// Returns how many bytes they take when encoded.
-    pub fn bytes(&self) -> usize {
+    pub fn encoded_bytes(&self) -> usize {
         self.encoded_len()
     }
 }
 
-impl Grant {
-    /// Returns how many bytes it takes in an entry.
-    pub fn bytes(&self) -> usize {
+impl RoleGrant {
+    pub fn encoded_bytes(&self) -> usize {
         self.encoded_len()
     }
 }
 
-layout!(struct Users { version, roles, users });
-layout!(struct User { is_enabled, roles, own, salt, passwords, tokens });
+layout!(struct UserDirectory { version, roles, users });
+layout!(struct UserRecord { is_enabled, roles, direct_grant, salt, passwords, tokens });
 layout!(struct UserToken { name, hash, expires_at_ms });
 layout!(struct SecretHash { 0 });
-layout!(struct Grant { is_admin, read, write, watch, channels, commands });
-layout!(struct Rights { 0 });
+layout!(struct RoleGrant { is_admin, read, write, watch, channels, commands });
+layout!(struct UserRights { 0 });
 
 #[cfg(test)]
 mod tests {
@@ -126,30 +114,28 @@ mod tests {
 
     use super::*;
     use crate::entry::meta::MetaCommand;
-    use crate::entry::{Command, Entry};
-    use crate::machine::State;
-    use crate::machine::content::Loader;
+    use crate::entry::{CommandEntry, LogCommand};
+    use crate::machine::ShardStateMachine;
+    use crate::machine::content::StateLoader;
 
-    fn users() -> Users {
-        let grant =
-            Grant { read: vec!["a".into()], commands: vec!["+get".into()], ..Grant::default() };
-        let token =
-            UserToken { name: "t".into(), hash: SecretHash([3; 32]), expires_at_ms: Some(9) };
-        let user = User {
+    fn sample_users() -> UserDirectory {
+        let grant = RoleGrant { read: vec!["a".into()], commands: vec!["+get".into()], ..RoleGrant::default() };
+        let token = UserToken { name: "t".into(), hash: SecretHash([3; 32]), expires_at_ms: Some(9) };
+        let user = UserRecord {
             is_enabled: true,
             roles: ["r".into()].into(),
-            own: Arc::new(Grant { is_admin: true, ..Grant::default() }),
+            direct_grant: Arc::new(RoleGrant { is_admin: true, ..RoleGrant::default() }),
             salt: [1; 16],
             passwords: [SecretHash([2; 32])].into(),
             tokens: vec![token],
         };
         let roles = [("r".into(), Arc::new(grant))].into();
-        Users { version: 1, roles, users: [("u".into(), user)].into() }
+        UserDirectory { version: 1, roles, users: [("u".into(), user)].into() }
     }
 
     /// These bytes are on users' disks.
     #[test]
-    fn users_keep_their_bytes_and_damage_never_panics() {
+    fn users_encoding_is_stable_and_corruption_never_panics() {
         let golden = [
             &b"\0\0\0\0\0\0\0\x01\0\x01\0\x01r\0\0\x01\0\x01a\0\0\0\0\0\0\0\x01\0\x04+get"[..],
             b"\0\x01\0\x01u\x01\0\x01\0\x01r\x01\0\0\0\0\0\0\0\0\0\0",
@@ -162,27 +148,27 @@ mod tests {
         ]
         .concat();
         let mut out = BytesMut::new();
-        users().put(&mut out);
+        sample_users().put(&mut out);
         assert_eq!(out, golden);
-        assert_eq!(Users::get(&mut &golden[..]), Ok(users()));
+        assert_eq!(UserDirectory::get(&mut &golden[..]), Ok(sample_users()));
         for at in 0..golden.len() {
-            assert_eq!(Users::get(&mut &golden[..at]), Err(DecodeError::Truncated));
+            assert_eq!(UserDirectory::get(&mut &golden[..at]), Err(DecodeError::Truncated));
             for bit in 0..8 {
                 let mut damaged = golden.clone();
                 damaged[at] ^= 1 << bit;
-                assert_ne!(Users::get(&mut &damaged[..]), Ok(users()));
+                assert_ne!(UserDirectory::get(&mut &damaged[..]), Ok(sample_users()));
             }
         }
     }
 
     #[test]
-    fn users_outlive_snapshots_and_outdated_changes() {
-        let outdated = Users { version: 1, ..Users::default() };
-        let commands = [users(), outdated].map(|it| Command::Meta(MetaCommand::Users(it.into())));
-        let (mut state, commands) = (State::default(), commands.into());
-        state.apply(&Entry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
-        let mut loader = Loader::default();
-        state.chunks().for_each(|chunk| loader.feed(&chunk).unwrap());
-        assert_eq!(**loader.finish().unwrap().meta().users(), users());
+    fn users_survive_snapshots_and_stale_changes() {
+        let outdated = UserDirectory { version: 1, ..UserDirectory::default() };
+        let commands = [sample_users(), outdated].map(|it| LogCommand::Meta(MetaCommand::Users(it.into())));
+        let (mut state, commands) = (ShardStateMachine::default(), commands.into());
+        state.apply(&CommandEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+        let mut loader = StateLoader::default();
+        state.snapshot_chunks().for_each(|chunk| loader.feed(&chunk).unwrap());
+        assert_eq!(**loader.finish().unwrap().cluster_map().users(), sample_users());
     }
 }

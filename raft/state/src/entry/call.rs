@@ -18,54 +18,45 @@ use crate::failure::{Failure, FailureKind};
 use bytes::Bytes;
 use steadfast_codec::types::Key;
 use steadfast_codec::{
-    Decode, DecodeError, Encode, Format, LIST32, List, Sink, Source, layout, limits,
+    ByteSink, ByteSource, Decode, DecodeError, Encode, FieldFormat, LIST32, ListFormat, layout, limits,
 };
 
-/// A call of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Call {
+pub struct RedisCall {
     /// Its permanent number.
     pub operation: u16,
-    /// The arguments after its name.
-    pub words: Vec<Bytes>,
+    pub args: Vec<Bytes>,
 }
 
-/// How long the scripts of a batch may run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum ScriptTime {
+pub enum ScriptTimeLimit {
     /// [`limits::SCRIPT_TIME_MAX`] each.
     #[default]
     Full,
     /// [`limits::SCRIPT_BRIEF_TIME_MAX`] each. If one needs more, the whole batch has no effect.
     Brief,
     /// The full time, except for the calls at these positions: they ran out of it in a trial, and get these errors.
-    Tried(Vec<(usize, Failure)>),
+    AfterTrial(Vec<(usize, Failure)>),
 }
 
-impl ScriptTime {
+impl ScriptTimeLimit {
     /// Returns the error that the call at this position got in a trial.
-    pub(crate) fn failure(&self, position: usize) -> Option<&Failure> {
-        let Self::Tried(failed) = self else { return None };
+    pub(crate) fn trial_failure_at(&self, position: usize) -> Option<&Failure> {
+        let Self::AfterTrial(failed) = self else { return None };
         failed.iter().find(|(failed, _)| *failed == position).map(|(_, why)| why)
     }
 }
 
-/// The reply of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Output {
-    /// No value.
+pub enum CallReply {
     Nil,
     /// Success, without a value.
     Done,
-    /// A number, a count or a flag.
     Integer(i64),
-    /// A value.
     Bytes(Bytes),
-    /// A word, such as `string`.
+    /// A simple string.
     Status(Cow<'static, str>),
-    /// Several replies.
     List(Vec<Self>),
-    /// Names with their values.
     Map(Vec<(Self, Self)>),
     /// An ordered list of pairs.
     Pairs(Vec<(Self, Self)>),
@@ -80,23 +71,18 @@ pub enum Output {
     /// An error reply of a script. Its writes are kept.
     Error(String),
     /// A script's reply, with messages to publish. The receiver publishes them and passes the reply on.
-    Publishing(Box<Self>, Vec<Published>),
+    WithMessages(Box<Self>, Vec<ScriptPublishedMessage>),
 }
 
-/// A message that a script has published.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Published {
-    /// Whether it is for a shard channel.
+pub struct ScriptPublishedMessage {
     pub is_sharded: bool,
-    /// The channel's name.
     pub channel: Bytes,
-    /// The message.
     pub payload: Bytes,
 }
 
-impl Published {
-    /// Returns how many bytes it takes in a reply.
-    pub fn bytes(&self) -> usize {
+impl ScriptPublishedMessage {
+    pub(crate) fn reply_bytes(&self) -> usize {
         1 + 4 + self.channel.len() + 4 + self.payload.len()
     }
 }
@@ -119,61 +105,56 @@ const NAMED: u8 = 13;
 /// Maximum nesting of lists: as deep as a script's reply may be.
 pub const DEPTH_MAX: u8 = 32;
 
-impl Call {
-    /// Returns how many bytes it takes when encoded.
-    pub fn bytes(&self) -> usize {
+impl RedisCall {
+    pub fn encoded_bytes(&self) -> usize {
         self.encoded_len()
     }
 }
 
 /// The calls of a batch or of a forwarded query.
-pub const CALLS: List = List::U16(limits::SCRIPT_WRITES_MAX, "number of calls");
+pub const CALLS: ListFormat = ListFormat::U16(limits::SCRIPT_WRITES_MAX, "number of calls");
 
 // `words` may be longer than clients can send today: an entry that cannot be read would halt the shard.
-layout!(struct Call { operation, words });
-layout!(struct Published { is_sharded, channel, payload });
+layout!(struct RedisCall { operation, args });
+layout!(struct ScriptPublishedMessage { is_sharded, channel, payload });
 
-impl From<&Key> for Output {
+impl From<&Key> for CallReply {
     fn from(key: &Key) -> Self {
         Self::Bytes(Bytes::copy_from_slice(key.as_bytes()))
     }
 }
 
-impl Output {
-    /// Returns a count.
-    pub fn count(count: usize) -> Self {
+impl CallReply {
+    pub fn from_count(count: usize) -> Self {
         Self::Integer(i64::try_from(count).expect("what is in memory is counted in 64 bits"))
     }
 
-    /// Returns why it was not executed, if it was not.
     pub fn failure(&self) -> Option<&Failure> {
         if let Self::Failed(failure) = self { Some(failure) } else { None }
     }
 
-    /// Whether it is a failure of this kind.
     pub fn failed_with(&self, kind: FailureKind) -> bool {
         self.failure().is_some_and(|failure| failure.kind() == kind)
     }
 
-    /// Returns its approximate size in bytes.
-    pub fn bytes(&self) -> usize {
+    pub fn approx_bytes(&self) -> usize {
         match self {
             Self::Nil | Self::Done | Self::Integer(_) => 9,
             Self::Bytes(bytes) => 5 + bytes.len(),
-            Self::List(list) | Self::Set(list) => 5 + list.iter().map(Self::bytes).sum::<usize>(),
+            Self::List(list) | Self::Set(list) => 5 + list.iter().map(Self::approx_bytes).sum::<usize>(),
             Self::Map(pairs) | Self::Pairs(pairs) | Self::Named(pairs) => {
-                5 + pairs.iter().map(|(a, b)| a.bytes() + b.bytes()).sum::<usize>()
+                5 + pairs.iter().map(|(a, b)| a.approx_bytes() + b.approx_bytes()).sum::<usize>()
             }
-            Self::Failed(failure) => 5 + failure.bytes(),
+            Self::Failed(failure) => 5 + failure.text_len(),
             Self::Error(text) | Self::Number(text) => 5 + text.len(),
             Self::Status(text) => 5 + text.len(),
-            Self::Publishing(answer, messages) => {
-                5 + answer.bytes() + messages.iter().map(Published::bytes).sum::<usize>()
+            Self::WithMessages(reply, messages) => {
+                5 + reply.approx_bytes() + messages.iter().map(ScriptPublishedMessage::reply_bytes).sum::<usize>()
             }
         }
     }
 
-    fn get_within(input: &mut impl Source, depth: u8) -> Result<Self, DecodeError> {
+    fn decode_nested(input: &mut impl ByteSource, depth: u8) -> Result<Self, DecodeError> {
         Ok(match input.read()? {
             NIL => Self::Nil,
             DONE => Self::Done,
@@ -184,13 +165,13 @@ impl Output {
             }
             tag @ (LIST | SET) => {
                 let count = input.read::<u32>()?;
-                let items = (0..count).map(|_| Self::get_within(input, depth - 1));
+                let items = (0..count).map(|_| Self::decode_nested(input, depth - 1));
                 let items = items.collect::<Result<_, _>>()?;
                 if tag == LIST { Self::List(items) } else { Self::Set(items) }
             }
             tag @ (MAP | PAIRS | NAMED) => {
                 let count = input.read::<u32>()?;
-                let mut get = || Self::get_within(input, depth - 1);
+                let mut get = || Self::decode_nested(input, depth - 1);
                 let pairs = (0..count).map(|_| Ok((get()?, get()?)));
                 let pairs = pairs.collect::<Result<_, DecodeError>>()?;
                 match tag {
@@ -203,8 +184,8 @@ impl Output {
             FAILED => Self::Failed(Failure::parse(&get_text(input)?)),
             ERROR => Self::Error(get_text(input)?),
             PUBLISHING => {
-                let answer = Self::get_within(input, depth - 1)?;
-                Self::Publishing(Box::new(answer), LIST32.get(input)?)
+                let reply = Self::decode_nested(input, depth - 1)?;
+                Self::WithMessages(Box::new(reply), LIST32.get(input)?)
             }
             STATUS => Self::Status(get_text(input)?.into()),
             tag => return Err(DecodeError::UnknownTag { what: "output", tag }),
@@ -212,8 +193,8 @@ impl Output {
     }
 }
 
-impl Encode for Output {
-    fn put(&self, out: &mut impl Sink) {
+impl Encode for CallReply {
+    fn put(&self, out: &mut impl ByteSink) {
         match self {
             Self::Nil => NIL.put(out),
             Self::Done => DONE.put(out),
@@ -228,30 +209,30 @@ impl Encode for Output {
             Self::Failed(failure) => put_text(out, FAILED, &failure.to_string()),
             Self::Error(text) => put_text(out, ERROR, text),
             Self::Status(text) => put_text(out, STATUS, text),
-            Self::Publishing(answer, messages) => {
-                (PUBLISHING, answer).put(out);
-                out.list32(messages.iter());
+            Self::WithMessages(reply, messages) => {
+                (PUBLISHING, reply).put(out);
+                out.put_list32(messages.iter());
             }
         }
     }
 }
 
-impl Decode for Output {
-    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
-        Self::get_within(input, DEPTH_MAX)
+impl Decode for CallReply {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        Self::decode_nested(input, DEPTH_MAX)
     }
 }
 
-fn put_list(out: &mut impl Sink, tag: u8, list: &[impl Encode]) {
+fn put_list(out: &mut impl ByteSink, tag: u8, list: &[impl Encode]) {
     tag.put(out);
-    out.list32(list.iter());
+    out.put_list32(list.iter());
 }
 
-fn put_text(out: &mut impl Sink, tag: u8, text: &str) {
+fn put_text(out: &mut impl ByteSink, tag: u8, text: &str) {
     tag.put(out);
-    out.bytes32(text.as_bytes());
+    out.put_bytes32(text.as_bytes());
 }
 
-fn get_text(input: &mut impl Source) -> Result<String, DecodeError> {
+fn get_text(input: &mut impl ByteSource) -> Result<String, DecodeError> {
     Ok(String::from_utf8_lossy(&input.read::<Bytes>()?).into_owned())
 }

@@ -8,28 +8,21 @@
 use std::fmt;
 use std::str::FromStr;
 
-use steadfast_codec::{DecodeError, Encode, Sink, Source, layout};
+use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, layout};
 
 /// Eviction policies, named as in Redis. The numbers are in logs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Policy {
+pub enum EvictionPolicy {
     /// None: writes that grow the data are refused.
     #[default]
     NoEviction = 0,
-    /// The least frequently used keys.
     AllKeysLfu = 1,
-    /// The least frequently used keys with a TTL.
     VolatileLfu = 2,
-    /// Those that expire next.
     VolatileTtl = 3,
-    /// The least recently used keys.
     AllKeysLru = 4,
-    /// The least recently used keys with a TTL.
     VolatileLru = 5,
-    /// Random keys.
     AllKeysRandom = 6,
-    /// Random keys with a TTL.
     VolatileRandom = 7,
     /// Unused new keys first. Redis has no such policy.
     AllKeysS3Fifo = 8,
@@ -37,34 +30,26 @@ pub enum Policy {
     VolatileS3Fifo = 9,
 }
 
-/// How keys are ranked for eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
-    /// How often they are used.
+pub enum EvictionOrder {
     Lfu,
-    /// How recently they were used.
     Lru,
     /// Whether they were used soon after they were created, and since.
     S3Fifo,
-    /// At random.
     Random,
-    /// When they expire.
     Ttl,
 }
 
 /// Which keys a policy may evict. Each includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Scope {
-    /// No key.
+pub enum EvictionScope {
     Nothing,
     /// Keys with a time to live.
     Expiring,
-    /// Any key.
     All,
 }
 
-impl Policy {
-    /// All of them.
+impl EvictionPolicy {
     pub const ALL: [Self; 10] = [
         Self::NoEviction,
         Self::AllKeysLfu,
@@ -86,7 +71,6 @@ impl Policy {
         ("ttl", Self::VolatileTtl),
     ];
 
-    /// Returns its name.
     pub fn name(self) -> &'static str {
         match self {
             Self::NoEviction => "noeviction",
@@ -103,87 +87,77 @@ impl Policy {
     }
 
     /// Returns its ranking. `None`: it evicts nothing.
-    pub fn order(self) -> Option<Order> {
+    pub fn order(self) -> Option<EvictionOrder> {
         match self {
             Self::NoEviction => None,
-            Self::AllKeysLfu | Self::VolatileLfu => Some(Order::Lfu),
-            Self::AllKeysLru | Self::VolatileLru => Some(Order::Lru),
-            Self::AllKeysRandom | Self::VolatileRandom => Some(Order::Random),
-            Self::AllKeysS3Fifo | Self::VolatileS3Fifo => Some(Order::S3Fifo),
-            Self::VolatileTtl => Some(Order::Ttl),
+            Self::AllKeysLfu | Self::VolatileLfu => Some(EvictionOrder::Lfu),
+            Self::AllKeysLru | Self::VolatileLru => Some(EvictionOrder::Lru),
+            Self::AllKeysRandom | Self::VolatileRandom => Some(EvictionOrder::Random),
+            Self::AllKeysS3Fifo | Self::VolatileS3Fifo => Some(EvictionOrder::S3Fifo),
+            Self::VolatileTtl => Some(EvictionOrder::Ttl),
         }
     }
 
     /// Whether it also evicts keys without a TTL.
-    pub fn takes_all(self) -> bool {
-        matches!(
-            self,
-            Self::AllKeysLfu | Self::AllKeysLru | Self::AllKeysRandom | Self::AllKeysS3Fifo
-        )
+    pub fn evicts_all_keys(self) -> bool {
+        matches!(self, Self::AllKeysLfu | Self::AllKeysLru | Self::AllKeysRandom | Self::AllKeysS3Fifo)
     }
 
-    /// Returns which keys it may evict.
-    pub fn scope(self) -> Scope {
+    pub fn scope(self) -> EvictionScope {
         match self.order() {
-            None => Scope::Nothing,
-            Some(_) if self.takes_all() => Scope::All,
-            Some(_) => Scope::Expiring,
+            None => EvictionScope::Nothing,
+            Some(_) if self.evicts_all_keys() => EvictionScope::All,
+            Some(_) => EvictionScope::Expiring,
         }
     }
 
-    /// Whether it needs usage counts.
-    pub fn counts_uses(self) -> bool {
-        matches!(self.order(), Some(Order::Lfu | Order::Lru | Order::S3Fifo))
+    pub fn tracks_usage(self) -> bool {
+        matches!(self.order(), Some(EvictionOrder::Lfu | EvictionOrder::Lru | EvictionOrder::S3Fifo))
     }
 }
 
-impl fmt::Display for Policy {
+impl fmt::Display for EvictionPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
 }
 
-/// There is no such policy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("there is no such policy; there are {}", Policy::ALL.map(Policy::name).join(", "))]
-pub struct NoPolicy;
+#[error("there is no such policy; there are {}", EvictionPolicy::ALL.map(EvictionPolicy::name).join(", "))]
+pub struct UnknownPolicyError;
 
-impl FromStr for Policy {
-    type Err = NoPolicy;
+impl FromStr for EvictionPolicy {
+    type Err = UnknownPolicyError;
 
-    fn from_str(name: &str) -> Result<Self, NoPolicy> {
+    fn from_str(name: &str) -> Result<Self, UnknownPolicyError> {
         let mut names = Self::ALL.into_iter().map(|it| (it.name(), it)).chain(Self::ALIASES);
-        names
-            .find(|(it, _)| it.eq_ignore_ascii_case(name))
-            .map(|(_, policy)| policy)
-            .ok_or(NoPolicy)
+        names.find(|(it, _)| it.eq_ignore_ascii_case(name)).map(|(_, policy)| policy).ok_or(UnknownPolicyError)
     }
 }
 
-/// The eviction that an entry performs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Eviction {
+pub struct EvictionDirective {
     /// The policy for a full node. Namespaces over their quota evict by their own policies in any case.
-    pub policy: Policy,
+    pub policy: EvictionPolicy,
     /// The shard's byte limit after the entry is applied.
     pub bytes_max: u64,
     /// How many keys it removes at most. Replicas of different versions must agree on it.
     pub keys_max: u32,
-    /// The hashes of keys that clients have read since the last report, from [`crate::keyspace::uses::hash`].
+    /// The hashes of keys that clients have read since the last report, from [`crate::keyspace::access_stats::key_hash`].
     pub reads: Vec<u32>,
     /// The same for namespaces that count uses, each with the index of its namespace.
     pub namespace_reads: Vec<(u8, u32)>,
 }
 
-/// Bytes of an [`Eviction`] without reads.
+/// Bytes of an [`EvictionDirective`] without reads.
 pub const EVICTION_BYTES: usize = 1 + 8 + 4 + 2;
 /// Bytes of a read of a namespace.
 pub const NAMESPACE_READ_BYTES: usize = 1 + 4;
 
-layout!(enum Policy as u8, "policy", Self::ALL);
+layout!(enum EvictionPolicy as u8, "policy", Self::ALL);
 
-impl Encode for Eviction {
-    fn put(&self, out: &mut impl Sink) {
+impl Encode for EvictionDirective {
+    fn put(&self, out: &mut impl ByteSink) {
         (self.policy, self.bytes_max, self.keys_max, &self.reads).put(out);
         if !self.namespace_reads.is_empty() {
             self.namespace_reads.put(out);
@@ -191,9 +165,9 @@ impl Encode for Eviction {
     }
 }
 
-impl Eviction {
+impl EvictionDirective {
     /// Reads one. The entry's version says whether it has reads of namespaces.
-    pub(super) fn get(input: &mut impl Source, has_namespaces: bool) -> Result<Self, DecodeError> {
+    pub(super) fn get(input: &mut impl ByteSource, has_namespaces: bool) -> Result<Self, DecodeError> {
         let (policy, bytes_max, keys_max, reads) = input.read()?;
         let namespace_reads = if has_namespaces { input.read()? } else { Vec::new() };
         if has_namespaces && namespace_reads.is_empty() {

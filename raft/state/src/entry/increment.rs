@@ -6,41 +6,33 @@ use steadfast_codec::types::{Key, LogTime, TtlMs};
 
 /// Adds to the number under a key. Nothing changes if the value is no number, or the sum is not allowed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Increment {
-    /// The key.
+pub struct IncrementCommand {
     pub key: Key,
-    /// How much is added.
     pub by: i64,
     /// The starting value for a missing key.
     pub initial: i64,
-    /// The lower bound of the sum.
     pub min: Option<i64>,
-    /// The upper bound of the sum.
     pub max: Option<i64>,
-    /// The key's TTL.
-    pub life: TtlPolicy,
+    pub ttl_policy: IncrementTtlPolicy,
 }
 
-/// What an increment does to the deadline of its key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum TtlPolicy {
+pub enum IncrementTtlPolicy {
     /// Nothing: a key that it creates has no TTL.
     #[default]
-    Kept,
+    Keep,
     /// A key that it creates gets this TTL; an existing key keeps its deadline, or none.
-    OfCreated(TtlMs),
+    OnCreate(TtlMs),
     /// The key gets this TTL from now, whatever it had before.
-    Renewed(TtlMs),
+    Renew(TtlMs),
 }
 
 /// The result of a successful increment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IncrementResult {
-    /// The sum.
     pub value: i64,
-    /// Whether there was no such key before.
+    /// Whether the key is new.
     pub created: bool,
-    /// When the key expires, if ever.
     pub deadline: Option<LogTime>,
 }
 
@@ -50,13 +42,8 @@ pub enum IncrementError {
     /// The value is not a 64-bit integer in canonical decimal form.
     #[error("what is stored there is no integer")]
     NotANumber,
-    /// The sum would be outside the bounds.
     #[error("the sum would pass the bound; the number is {current}")]
-    PastBound {
-        /// The current value.
-        current: i64,
-    },
-    /// The sum overflows 64 bits.
+    OutOfBounds { current: i64 },
     #[error("the sum would not fit into 64 bits; the number is {current}")]
     Overflow {
         /// The current value.
@@ -64,12 +51,11 @@ pub enum IncrementError {
     },
 }
 
-impl TtlPolicy {
-    /// Returns its time to live, if it names one.
+impl IncrementTtlPolicy {
     pub fn ttl(self) -> Option<TtlMs> {
         match self {
-            Self::Kept => None,
-            Self::OfCreated(ttl) | Self::Renewed(ttl) => Some(ttl),
+            Self::Keep => None,
+            Self::OnCreate(ttl) | Self::Renew(ttl) => Some(ttl),
         }
     }
 }

@@ -5,53 +5,45 @@ use std::collections::BTreeMap;
 use steadfast_codec::types::Value;
 use steadfast_codec::{Encode, layout};
 
-/// All libraries of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Libraries {
+pub struct FunctionLibraries {
     /// Incremented by every change.
     pub version: u64,
     /// The libraries. No two have a function of the same name.
-    pub by_name: BTreeMap<String, Library>,
+    pub by_name: BTreeMap<String, FunctionLibrary>,
 }
 
-/// What `FUNCTION LOAD` has loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Library {
-    /// Its code, as it was sent.
+pub struct FunctionLibrary {
     pub code: Value,
-    /// The functions that it registers.
-    pub functions: Vec<Function>,
+    pub functions: Vec<LibraryFunction>,
 }
 
-/// A function that `FCALL` can call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Function {
-    /// Its name.
+pub struct LibraryFunction {
     pub name: String,
     /// Its description; often empty.
     pub description: String,
-    /// Its flags, such as `no-writes`.
     pub flags: Vec<String>,
 }
 
-impl Libraries {
+impl FunctionLibraries {
     /// Finds a function by name, ignoring case.
-    pub fn find(&self, name: &[u8]) -> Option<(&Library, &Function)> {
+    pub fn find_function(&self, name: &[u8]) -> Option<(&FunctionLibrary, &LibraryFunction)> {
         self.by_name.values().find_map(|library| {
             let mut functions = library.functions.iter();
             Some((library, functions.find(|it| name.eq_ignore_ascii_case(it.name.as_bytes()))?))
         })
     }
 
-    /// Returns how many bytes they take when encoded.
-    pub fn bytes(&self) -> usize {
+    pub fn encoded_bytes(&self) -> usize {
         self.encoded_len()
     }
 }
 
-layout!(struct Libraries { version, by_name });
-layout!(struct Library { code, functions });
-layout!(struct Function { name, description, flags });
+layout!(struct FunctionLibraries { version, by_name });
+layout!(struct FunctionLibrary { code, functions });
+layout!(struct LibraryFunction { name, description, flags });
 
 #[cfg(test)]
 mod tests {
@@ -61,23 +53,23 @@ mod tests {
 
     use super::*;
     use crate::entry::meta::MetaCommand;
-    use crate::entry::{Command, Entry};
-    use crate::machine::State;
-    use crate::machine::content::Loader;
+    use crate::entry::{CommandEntry, LogCommand};
+    use crate::machine::ShardStateMachine;
+    use crate::machine::content::StateLoader;
 
     /// These bytes are on users' disks.
     #[test]
-    fn libraries_keep_their_bytes_and_outlive_snapshots() {
+    fn libraries_encoding_is_stable_and_survives_snapshots() {
         let golden = b"\0\0\0\0\0\0\0\x01\0\x01\0\x01l\0\0\0\x01c\0\x01\0\x01f\0\x01d\0\x01\0\x01x";
-        let libraries = Libraries::get(&mut &golden[..]).unwrap();
-        assert_eq!(libraries.find(b"F").unwrap().1.description, "d");
-        assert!((0..golden.len()).all(|end| Libraries::get(&mut &golden[..end]).is_err()));
+        let libraries = FunctionLibraries::get(&mut &golden[..]).unwrap();
+        assert_eq!(libraries.find_function(b"F").unwrap().1.description, "d");
+        assert!((0..golden.len()).all(|end| FunctionLibraries::get(&mut &golden[..end]).is_err()));
         let (mut state, commands) =
-            (State::default(), vec![Command::Meta(MetaCommand::Libraries(libraries.into()))]);
-        state.apply(&Entry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
-        let (mut loader, mut out) = (Loader::default(), BytesMut::new());
-        state.chunks().for_each(|chunk| loader.feed(&chunk).unwrap());
-        loader.finish().unwrap().meta().libraries().put(&mut out);
+            (ShardStateMachine::default(), vec![LogCommand::Meta(MetaCommand::Libraries(libraries.into()))]);
+        state.apply(&CommandEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+        let (mut loader, mut out) = (StateLoader::default(), BytesMut::new());
+        state.snapshot_chunks().for_each(|chunk| loader.feed(&chunk).unwrap());
+        loader.finish().unwrap().cluster_map().libraries().put(&mut out);
         assert_eq!(out, golden[..]);
     }
 }

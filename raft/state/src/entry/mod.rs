@@ -1,11 +1,11 @@
 //! Log entries, the commands in them, and the state machine's replies.
 //!
-//! An [`Entry`] is a timestamp and a list of commands; each command has its own reply. Everything that
-//! affects a result is in the entry or in the state, never in configuration (D4).
+//! An [`CommandEntry`] is a timestamp and a list of commands; each command has its own reply. Everything that
+//! affects a result is in the entry or in the state, never in configuration (decision 2).
 
 use std::ops::RangeInclusive;
 
-use steadfast_codec::types::{Epoch, LogTime, Slot};
+use steadfast_codec::types::{LogTime, MapEpoch, Slot};
 
 pub mod access;
 pub mod call;
@@ -19,43 +19,42 @@ pub mod namespace;
 pub mod reply;
 pub mod request;
 
-use self::eviction::Eviction;
+use self::eviction::EvictionDirective;
 use self::meta::MetaCommand;
 use self::request::WriteRequest;
 
-/// What one log entry holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct CommandEntry {
     /// The leader's log time when it proposed the entry.
     pub stamp: LogTime,
     /// How many expired keys the entry removes at most.
     pub expired_max: u32,
     /// The eviction to run after its commands. Only if every replica supports it.
-    pub eviction: Option<Eviction>,
+    pub eviction: Option<EvictionDirective>,
     /// At most [`steadfast_codec::limits::ENTRY_COMMANDS_MAX`], applied in order. None: a tick, which only advances the time.
-    pub commands: Vec<Command>,
+    pub commands: Vec<LogCommand>,
 }
 
-/// One change that a client or the node itself asks for.
+/// A change requested by a client or the node itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Command {
+pub enum LogCommand {
     /// Reads and changes keys.
     Write(WriteRequest),
     /// Makes the shard the owner of exactly these slots. Ignored unless `epoch` is higher than that of the last one
     /// applied.
-    Own {
+    OwnSlots {
         /// Ascending, neither empty nor touching ranges.
         slots: Vec<RangeInclusive<Slot>>,
-        /// The version of the slot map that says so.
-        epoch: Epoch,
+        /// The slot map version that assigns them.
+        epoch: MapEpoch,
     },
     /// Changes the cluster's map, which the meta shard keeps.
     Meta(MetaCommand),
 }
 
-impl Command {
+impl LogCommand {
     /// Returns the request that it is, if it is one.
-    pub fn request(&self) -> Option<&WriteRequest> {
+    pub fn as_write_request(&self) -> Option<&WriteRequest> {
         if let Self::Write(request) = self { Some(request) } else { None }
     }
 }

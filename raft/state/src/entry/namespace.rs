@@ -5,40 +5,36 @@ use std::fmt;
 use crate::failure::{Failure, FailureKind};
 use steadfast_codec::limits::{NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX};
 use steadfast_codec::types::TtlMs;
-use steadfast_codec::{Decode, DecodeError, Encode, Sink, Source, layout};
+use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout};
 
-use super::eviction::Policy;
+use super::eviction::EvictionPolicy;
 
-/// All namespaces of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Namespaces {
+pub struct NamespaceTable {
     /// Incremented by every change.
     pub version: u64,
     /// Ascending by prefix. No prefix starts with another.
-    list: Vec<Namespace>,
+    list: Vec<NamespaceConfig>,
 }
 
 /// The settings of the keys that start with a prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Namespace {
+pub struct NamespaceConfig {
     /// Its name in metrics and errors.
     pub name: String,
-    /// What its keys start with.
     pub prefix: String,
     /// Most accounted bytes of its keys. A data shard has its own share here.
     pub quota_bytes: Option<u64>,
     /// Which of its keys may be evicted. `None`: none at the quota, and on a full node as the cluster's policy says.
-    pub policy: Option<Policy>,
+    pub policy: Option<EvictionPolicy>,
     /// The time to live of keys that are written without one.
     pub default_ttl: Option<TtlMs>,
     /// Most bytes of a string, or of a whole collection.
     pub value_bytes_max: Option<u64>,
 }
 
-/// Why the namespaces were not changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NamespaceError {
-    /// The name is malformed.
     #[error(
         "a name is a letter or digit followed by letters, digits and . _ @ -, up to {NAMESPACE_NAME_BYTES_MAX} in all"
     )]
@@ -46,18 +42,16 @@ pub enum NamespaceError {
     /// A key would belong to the named namespace, too.
     #[error("the prefix overlaps that of the namespace {0}, and a key can belong to only one")]
     Overlaps(String),
-    /// There are too many namespaces.
     #[error("a cluster has at most {NAMESPACES_MAX} namespaces")]
     TooMany,
-    /// None has the name.
     #[error("there is no namespace {0:?}")]
     NotFound(String),
 }
 
-impl Namespace {
+impl NamespaceConfig {
     /// Returns the policy that applies at its quota.
-    pub fn quota_policy(&self) -> Policy {
-        self.quota_bytes.and(self.policy).unwrap_or(Policy::NoEviction)
+    pub(crate) fn quota_policy(&self) -> EvictionPolicy {
+        self.quota_bytes.and(self.policy).unwrap_or(EvictionPolicy::NoEviction)
     }
 
     fn overlaps(&self, other: &Self) -> bool {
@@ -71,21 +65,19 @@ impl Namespace {
     }
 }
 
-impl Namespaces {
+impl NamespaceTable {
     /// Returns them, ascending by prefix.
-    pub fn list(&self) -> &[Namespace] {
+    pub fn list(&self) -> &[NamespaceConfig] {
         &self.list
     }
 
     /// Returns the index of the namespace of `key`. The error is the number of namespaces before the key.
-    pub fn search(&self, key: &[u8]) -> Result<usize, usize> {
-        self.list.binary_search_by(|it| {
-            it.prefix.as_bytes().cmp(key.get(..it.prefix.len()).unwrap_or(key))
-        })
+    pub fn find_by_key(&self, key: &[u8]) -> Result<usize, usize> {
+        self.list.binary_search_by(|it| it.prefix.as_bytes().cmp(key.get(..it.prefix.len()).unwrap_or(key)))
     }
 
     /// Adds a namespace, or replaces the one of the same name.
-    pub fn set(&mut self, new: Namespace) -> Result<(), NamespaceError> {
+    pub fn set(&mut self, new: NamespaceConfig) -> Result<(), NamespaceError> {
         let is_valid = new.name.len() <= NAMESPACE_NAME_BYTES_MAX
             && new.name.starts_with(|it: char| it.is_ascii_alphanumeric())
             && new.name.chars().all(|it| it.is_ascii_alphanumeric() || "._@-".contains(it));
@@ -111,8 +103,8 @@ impl Namespaces {
         Ok(())
     }
 
-    /// Returns them as one of this many data shards enforces them: with its share of the quotas.
-    pub fn per_shard(&self, shards: u64) -> Self {
+    /// Returns the table for one of this many data shards, with its share of the quotas.
+    pub fn per_shard_share(&self, shards: u64) -> Self {
         let mut share = self.clone();
         for namespace in share.list.iter_mut().filter(|it| !it.has_hash_tag()) {
             namespace.quota_bytes = namespace.quota_bytes.map(|quota| quota / shards);
@@ -120,80 +112,73 @@ impl Namespaces {
         share
     }
 
-    /// Returns how many bytes they take when encoded.
-    pub fn bytes(&self) -> usize {
+    pub fn encoded_bytes(&self) -> usize {
         self.encoded_len()
     }
 }
 
 /// A limit of a namespace that a write would have exceeded. The write has changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Violation {
-    /// Which limit.
-    pub limit: Limit,
-    /// What it allows.
+pub struct NamespaceViolation {
+    pub limit: NamespaceLimit,
     pub bytes_max: u64,
-    /// The name of the namespace.
     pub namespace: String,
 }
 
 /// The limits of a namespace. The numbers are sent between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Limit {
+pub enum NamespaceLimit {
     /// The shard's share of the quota.
     Quota = 0,
     /// The largest value.
     ValueSize = 1,
 }
 
-impl From<&Violation> for Failure {
-    fn from(violation: &Violation) -> Self {
+impl From<&NamespaceViolation> for Failure {
+    fn from(violation: &NamespaceViolation) -> Self {
         let kind = match violation.limit {
-            Limit::Quota => FailureKind::OutOfMemory,
-            Limit::ValueSize => FailureKind::Limit,
+            NamespaceLimit::Quota => FailureKind::OutOfMemory,
+            NamespaceLimit::ValueSize => FailureKind::Limit,
         };
         let advice = "the command changed nothing, see `steadfast namespace list`";
         Self::new(kind, format!("{violation}; {advice}"))
     }
 }
 
-impl fmt::Display for Violation {
+impl fmt::Display for NamespaceViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { limit, bytes_max, namespace } = self;
         match limit {
-            Limit::Quota => write!(
-                f,
-                "the namespace {namespace} would exceed {bytes_max} bytes, this shard's share of its quota"
-            ),
-            Limit::ValueSize => {
+            NamespaceLimit::Quota => {
+                write!(f, "the namespace {namespace} would exceed {bytes_max} bytes, this shard's share of its quota")
+            }
+            NamespaceLimit::ValueSize => {
                 write!(f, "values in the namespace {namespace} have at most {bytes_max} bytes")
             }
         }
     }
 }
 
-impl Encode for Namespaces {
-    fn put(&self, out: &mut impl Sink) {
+impl Encode for NamespaceTable {
+    fn put(&self, out: &mut impl ByteSink) {
         (self.version, &self.list).put(out);
     }
 }
 
-impl Decode for Namespaces {
-    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
-        let (version, list): (u64, Vec<Namespace>) = input.read()?;
-        if NAMESPACES_MAX < list.len()
-            || !list.is_sorted_by(|a, b| a.prefix < b.prefix && !a.overlaps(b))
-        {
+impl Decode for NamespaceTable {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        let (version, list): (u64, Vec<NamespaceConfig>) = input.read()?;
+        if NAMESPACES_MAX < list.len() || !list.is_sorted_by(|a, b| a.prefix < b.prefix && !a.overlaps(b)) {
             return Err(DecodeError::OutOfBounds { what: "list of namespaces" });
         }
         Ok(Self { version, list })
     }
 }
 
-layout!(struct Namespace { name, prefix, quota_bytes, policy, default_ttl, value_bytes_max });
-layout!(struct Violation { limit, bytes_max, namespace });
-layout!(enum Limit as u8, "limit", [Self::Quota, Self::ValueSize]);
+layout!(struct NamespaceConfig { name, prefix, quota_bytes, policy, default_ttl, value_bytes_max });
+layout!(struct NamespaceViolation { limit, bytes_max, namespace });
+layout!(enum NamespaceLimit as u8, "limit", [Self::Quota, Self::ValueSize]);
 
 #[cfg(test)]
 mod tests {
@@ -201,57 +186,49 @@ mod tests {
 
     use super::*;
 
-    fn namespace(name: &str, prefix: &str) -> Namespace {
-        Namespace {
-            name: name.into(),
-            prefix: prefix.into(),
-            quota_bytes: Some(8),
-            ..Namespace::default()
-        }
+    fn test_namespace(name: &str, prefix: &str) -> NamespaceConfig {
+        NamespaceConfig { name: name.into(), prefix: prefix.into(), quota_bytes: Some(8), ..NamespaceConfig::default() }
     }
 
     /// These bytes are on users' disks.
     #[test]
-    fn namespaces_keep_their_bytes() {
+    fn namespaces_encoding_is_stable() {
         let golden = b"\0\0\0\0\0\0\0\x02\0\x01\0\x01n\0\x01p\x01\0\0\0\0\0\0\0\x08\x01\x04\x01\0\0\0\0\0\0\0\x05\0";
-        let (policy, default_ttl) = (Some(Policy::AllKeysLru), Some(TtlMs(5)));
-        let all = Namespaces {
+        let (policy, default_ttl) = (Some(EvictionPolicy::AllKeysLru), Some(TtlMs(5)));
+        let all = NamespaceTable {
             version: 2,
-            list: vec![Namespace { policy, default_ttl, ..namespace("n", "p") }],
+            list: vec![NamespaceConfig { policy, default_ttl, ..test_namespace("n", "p") }],
         };
         let mut out = BytesMut::new();
         all.put(&mut out);
         assert_eq!(out, golden[..]);
-        assert_eq!(Namespaces::get(&mut out), Ok(all));
-        assert!((0..golden.len()).all(|end| Namespaces::get(&mut &golden[..end]).is_err()));
+        assert_eq!(NamespaceTable::get(&mut out), Ok(all));
+        assert!((0..golden.len()).all(|end| NamespaceTable::get(&mut &golden[..end]).is_err()));
     }
 
     #[test]
-    fn namespaces_are_bounded_disjoint_and_plainly_named() {
-        let mut all = Namespaces::default();
-        all.set(namespace("n", "ab")).unwrap();
+    fn namespace_count_overlap_and_names_are_validated() {
+        let mut all = NamespaceTable::default();
+        all.set(test_namespace("n", "ab")).unwrap();
         for prefix in ["", "a", "ab", "abc"] {
-            assert_eq!(all.set(namespace("m", prefix)), Err(NamespaceError::Overlaps("n".into())));
+            assert_eq!(all.set(test_namespace("m", prefix)), Err(NamespaceError::Overlaps("n".into())));
         }
-        assert_eq!(
-            ["a", "ab", "abc", "b"].map(|key| all.search(key.as_bytes())),
-            [Err(0), Ok(0), Ok(0), Err(1)]
-        );
+        assert_eq!(["a", "ab", "abc", "b"].map(|key| all.find_by_key(key.as_bytes())), [Err(0), Ok(0), Ok(0), Err(1)]);
         for name in ["", "..", "a\"", "a\n", &"a".repeat(NAMESPACE_NAME_BYTES_MAX + 1)] {
-            assert_eq!(all.set(namespace(name, "z")), Err(NamespaceError::BadName));
+            assert_eq!(all.set(test_namespace(name, "z")), Err(NamespaceError::BadName));
         }
         for number in 1..NAMESPACES_MAX {
-            all.set(namespace(&number.to_string(), &format!("{number}:"))).unwrap();
+            all.set(test_namespace(&number.to_string(), &format!("{number}:"))).unwrap();
         }
-        assert_eq!(all.set(namespace("m", "z")), Err(NamespaceError::TooMany));
-        assert_eq!(all.set(namespace("n", "a")), Ok(()));
+        assert_eq!(all.set(test_namespace("m", "z")), Err(NamespaceError::TooMany));
+        assert_eq!(all.set(test_namespace("n", "a")), Ok(()));
     }
 
     #[test]
     fn quota_is_divided_unless_the_prefix_has_a_hash_tag() {
         for (prefix, share) in [("a", 2), ("a{", 2), ("{}{a}", 2), ("a{b}", 8)] {
-            let all = Namespaces { version: 1, list: vec![namespace("n", prefix)] };
-            assert_eq!(all.per_shard(4).list[0].quota_bytes, Some(share), "{prefix}");
+            let all = NamespaceTable { version: 1, list: vec![test_namespace("n", prefix)] };
+            assert_eq!(all.per_shard_share(4).list[0].quota_bytes, Some(share), "{prefix}");
         }
     }
 }

@@ -1,16 +1,15 @@
 //! What the state machine replies.
 
 use smallvec::SmallVec;
-use steadfast_codec::types::{Epoch, LogTime, Revision, Value};
+use steadfast_codec::types::{LogTime, MapEpoch, Revision, Value};
 
-use super::call::Output;
+use super::call::CallReply;
 use super::increment::{IncrementError, IncrementResult};
-use super::namespace::Violation;
+use super::namespace::NamespaceViolation;
 
 /// The reply to one command of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reply {
-    /// Its result.
+pub struct CommandReply {
     pub result: CommandResult,
     /// The shard's count of mutations right after the command: the revision of the last key that it wrote.
     pub applied: Revision,
@@ -26,20 +25,20 @@ pub enum CommandResult {
     /// The shard does not own the slot of one of its keys, so nothing changed.
     WrongShard {
         /// The version of the slot map that the shard knows. 0: it owns nothing yet.
-        epoch: Epoch,
+        epoch: MapEpoch,
     },
     /// It would have exceeded a limit of a namespace, so nothing changed.
-    OverLimit(Box<Violation>),
-    /// The shard owns the slots of its newest `Own`, this one or a later one.
+    OverLimit(Box<NamespaceViolation>),
+    /// The shard owns the slots of its newest `OwnSlots`, this one or a later one.
     Owned {
         /// The version of the slot map in force.
-        epoch: Epoch,
+        epoch: MapEpoch,
     },
     /// The cluster map has the requested change, or a state in which it is ignored.
     Meta {
         /// The map's count of changes.
-        version: Epoch,
-        /// Whether this command was one of them.
+        version: MapEpoch,
+        /// Whether this command changed the map.
         changed: bool,
     },
 }
@@ -53,7 +52,7 @@ pub enum WriteResult {
         succeeded: bool,
         /// Whether it is a transaction that changed a key, and so has a revision.
         changed: bool,
-        /// One for each command. A batch that a limit undid has one for all: see [`crate::limit::aborted`].
+        /// One for each command. A batch that a limit undid has one for all: see [`crate::limit::find_abort_error`].
         results: SmallVec<[KeyResult; 1]>,
     },
     /// A condition did not hold, so nothing ran.
@@ -77,22 +76,19 @@ pub enum WriteResult {
 pub enum KeyResult {
     /// The key was read.
     Found(Option<VersionedValue>),
-    /// The value was stored.
     Stored {
-        /// Whether there was no such key before.
+        /// Whether the key is new.
         created: bool,
         /// When the key expires, if ever.
         deadline: Option<LogTime>,
     },
-    /// There is no such key any more.
     Deleted {
-        /// Whether there was one before.
         existed: bool,
     },
     /// The sum was stored.
     Incremented(IncrementResult),
     /// The reply of a call.
-    Output(Output),
+    Output(CallReply),
 }
 
 /// A string as a transaction read it.
@@ -100,9 +96,7 @@ pub enum KeyResult {
 pub struct VersionedValue {
     /// The string.
     pub value: Value,
-    /// The key's revision.
     pub revision: Revision,
-    /// When it expires, if ever.
     pub deadline: Option<LogTime>,
 }
 
@@ -114,10 +108,10 @@ pub enum AbortReason {
     Increment(#[from] IncrementError),
     /// A key that is read does not hold a string.
     #[error("the key holds a collection, and no plain value")]
-    NoValue,
+    WrongType,
     /// The values that were found are too large together.
     #[error("the values that it finds are too large together")]
-    TooMuchFound,
+    ReadTooLarge,
 }
 
 impl WriteResult {
@@ -132,19 +126,25 @@ impl WriteResult {
     }
 
     /// Returns the replies of its calls.
-    pub fn outputs(&self) -> impl Iterator<Item = &Output> {
-        self.results().iter().filter_map(|result| {
-            if let KeyResult::Output(output) = result { Some(output) } else { None }
-        })
+    pub fn outputs(&self) -> impl Iterator<Item = &CallReply> {
+        self.results().iter().filter_map(
+            |result| {
+                if let KeyResult::Output(output) = result { Some(output) } else { None }
+            },
+        )
     }
 
     /// Does the same by value. `None`: they did not run.
-    pub fn into_outputs(self) -> Option<Vec<Output>> {
+    pub fn into_outputs(self) -> Option<Vec<CallReply>> {
         let Self::Executed { results, .. } = self else { return None };
         let mut outputs = Vec::with_capacity(results.len());
-        outputs.extend(results.into_iter().filter_map(|result| {
-            if let KeyResult::Output(output) = result { Some(output) } else { None }
-        }));
+        outputs.extend(
+            results.into_iter().filter_map(
+                |result| {
+                    if let KeyResult::Output(output) = result { Some(output) } else { None }
+                },
+            ),
+        );
         Some(outputs)
     }
 }

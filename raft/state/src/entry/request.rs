@@ -9,11 +9,11 @@
 //! ```
 
 use smallvec::{SmallVec, smallvec};
-use steadfast_codec::types::{Key, Release, Revision, TtlMs, Value};
+use steadfast_codec::types::{Key, ReleaseVersion, Revision, TtlMs, Value};
 
-use super::access::Rights;
-use super::call::{Call, ScriptTime};
-use super::increment::Increment;
+use super::access::UserRights;
+use super::call::{RedisCall, ScriptTimeLimit};
+use super::increment::IncrementCommand;
 
 /// Commands for one shard, which run in order and without interleaving if all conditions hold.
 ///
@@ -38,21 +38,21 @@ pub enum RequestMode {
     Transaction {
         /// What runs instead if a condition does not hold.
         otherwise: Vec<KeyCommand>,
-        /// Most bytes of values that it may read. It is in the entry because replicas must agree (D4).
-        found_bytes_max: u32,
+        /// Most bytes of values that it may read. It is in the entry because replicas must agree (decision 2).
+        read_bytes_max: u32,
     },
     /// As Redis: each call has its own revision and reply, and one that fails does not undo the others. Only if every
     /// replica runs 0.2 or later.
     Batch(BatchOptions),
 }
 
-/// What the calls of a batch depend on besides the data. It is in the entry because replicas must agree (D4).
+/// What the calls of a batch depend on besides the data. It is in the entry because replicas must agree (decision 2).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BatchOptions {
     /// A release that all nodes run, as far as the sender knows. A shard applies this batch, and all later entries, by
     /// the rules of that release at least. Before 0.3 it is not encoded, and neither is `is_transaction`.
-    pub release: Release,
-    /// Whether a [limit](crate::limit) that one call exceeds undoes them all.
+    pub release: ReleaseVersion,
+    /// Whether a [limit](crate::parse_limit) that one call exceeds undoes them all.
     pub is_transaction: bool,
     /// Most bytes of all replies together: a call that would exceed it is not executed.
     pub output_bytes_max: u32,
@@ -61,9 +61,9 @@ pub struct BatchOptions {
     /// The seed for calls that choose at random.
     pub seed: u64,
     /// The permissions of scripts among the calls, for the leader that runs them. `None`: unrestricted.
-    pub script_rights: Option<Rights>,
+    pub script_rights: Option<UserRights>,
     /// How long they may run. The leader sets it for itself; it is never encoded.
-    pub script_time: ScriptTime,
+    pub script_time: ScriptTimeLimit,
 }
 
 /// One command of a request.
@@ -73,19 +73,16 @@ pub enum KeyCommand {
     Get(Key),
     /// Stores a string.
     Put {
-        /// The key to write.
         key: Key,
-        /// Its new value.
         value: Value,
         /// Its TTL from the entry's time. `None`: that of its namespace or none, whatever it had before.
         ttl: Option<TtlMs>,
     },
-    /// Removes a key.
     Delete(Key),
     /// Adds to a number. Boxed, because commands are moved often and few are increments.
-    Increment(Box<Increment>),
+    Increment(Box<IncrementCommand>),
     /// Runs an operation of [`crate::commands`].
-    Call(Call),
+    Call(RedisCall),
 }
 
 /// What must hold for a key.
@@ -120,10 +117,8 @@ pub enum Predicate {
 impl WriteRequest {
     /// Returns a put, delete or increment. `predicate` tests its key for presence or revision.
     pub fn single(command: KeyCommand, predicate: Option<Predicate>) -> Self {
-        let condition = predicate.map(|predicate| Condition {
-            key: command.key().expect("calls go in batches").clone(),
-            predicate,
-        });
+        let condition = predicate
+            .map(|predicate| Condition { key: command.key().expect("calls go in batches").clone(), predicate });
         Self { conditions: Vec::from_iter(condition), ..command.into() }
     }
 
@@ -132,16 +127,16 @@ impl WriteRequest {
         conditions: Vec<Condition>,
         then: Vec<KeyCommand>,
         otherwise: Vec<KeyCommand>,
-        found_bytes_max: u32,
+        read_bytes_max: u32,
     ) -> Self {
-        let mode = RequestMode::Transaction { otherwise, found_bytes_max };
+        let mode = RequestMode::Transaction { otherwise, read_bytes_max };
         Self { conditions, commands: then.into(), mode }
     }
 
     /// Returns a batch. Each condition is [`Predicate::Unchanged`].
     pub fn batch(
         conditions: Vec<Condition>,
-        calls: impl IntoIterator<Item = Call>,
+        calls: impl IntoIterator<Item = RedisCall>,
         options: BatchOptions,
     ) -> Self {
         let commands = calls.into_iter().map(KeyCommand::Call).collect();
@@ -159,7 +154,7 @@ impl WriteRequest {
     }
 
     /// Returns a batch whose scripts may run this long.
-    pub fn with_script_time(mut self, script_time: ScriptTime) -> Self {
+    pub fn with_script_time(mut self, script_time: ScriptTimeLimit) -> Self {
         if let Some(options) = self.batch_options_mut() {
             options.script_time = script_time;
         }
@@ -176,12 +171,12 @@ impl WriteRequest {
     }
 
     /// Returns the calls among its commands.
-    pub fn calls(&self) -> impl Iterator<Item = &Call> {
-        self.commands.iter().filter_map(KeyCommand::call)
+    pub fn calls(&self) -> impl Iterator<Item = &RedisCall> {
+        self.commands.iter().filter_map(KeyCommand::as_call)
     }
 
     /// Returns its size besides calls, which count by their arguments: a transaction's conditions and commands.
-    pub fn items(&self) -> usize {
+    pub fn transaction_item_count(&self) -> usize {
         match self.mode {
             RequestMode::Single => 1,
             RequestMode::Transaction { .. } => self.conditions.len() + self.all_commands().count(),
@@ -190,7 +185,7 @@ impl WriteRequest {
     }
 
     /// Whether it is a read-only transaction, for which an unknown outcome is harmless.
-    pub fn only_reads(&self) -> bool {
+    pub fn is_read_only(&self) -> bool {
         matches!(self.mode, RequestMode::Transaction { .. })
             && self.all_commands().all(|command| matches!(command, KeyCommand::Get(_)))
     }
@@ -214,12 +209,12 @@ impl KeyCommand {
     }
 
     /// Returns the call that it is, if it is one.
-    pub fn call(&self) -> Option<&Call> {
+    pub(crate) fn as_call(&self) -> Option<&RedisCall> {
         if let Self::Call(call) = self { Some(call) } else { None }
     }
 
     /// Does the same by value.
-    pub fn into_call(self) -> Option<Call> {
+    pub fn into_call(self) -> Option<RedisCall> {
         if let Self::Call(call) = self { Some(call) } else { None }
     }
 }

@@ -11,8 +11,8 @@ use std::borrow::Cow;
 
 use steadfast_codec::types::{Key, Revision};
 
-use super::Changes;
-use crate::keyspace::stored::Stored;
+use super::EntryChanges;
+use crate::keyspace::stored::StoredKey;
 
 /// Prefix of a key's notification channel, whose messages are event names.
 pub const KEYSPACE_PREFIX: &[u8] = b"__keyspace@0__:";
@@ -22,22 +22,18 @@ pub const KEYEVENT_PREFIX: &[u8] = b"__keyevent@0__:";
 /// The operation of events that the expiry of hash fields causes.
 pub const FIELD_EXPIRY: &str = "HEXPIRED";
 
-/// One change of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
-    /// The key.
+pub struct KeyEvent {
     pub key: Key,
-    /// What happened to it.
-    pub effect: Effect,
+    pub effect: KeyEffect,
     /// The operation that caused it, in capitals. Empty for the expiry or eviction of a key.
     pub operation: Cow<'static, str>,
     /// The shard's revision after the change. The expiry of a key does not increment it.
     pub revision: Revision,
 }
 
-/// What happened to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum KeyEffect {
     /// Its content or its deadline was written.
     Put {
         /// Whether it did not exist before.
@@ -45,27 +41,24 @@ pub enum Effect {
         /// Whether it has a deadline that it did not have before.
         new_deadline: bool,
     },
-    /// It was deleted.
     Deleted,
     /// It was deleted because its last item was removed.
     Emptied,
-    /// Its deadline passed.
     Expired,
-    /// It was removed to make room.
     Evicted,
 }
 
-impl Effect {
+impl KeyEffect {
     /// A collection changed in place.
-    pub const UPDATED: Self = Self::Put { created: false, new_deadline: false };
+    pub(crate) const UPDATED: Self = Self::Put { created: false, new_deadline: false };
 }
 
-impl Changes {
+impl EntryChanges {
     /// Records the expiry or eviction of `removed`, unless it is a lease.
-    pub(super) fn record_removal(&mut self, removed: &Stored, effect: Effect, revision: Revision) {
+    pub(super) fn record_removal(&mut self, removed: &StoredKey, effect: KeyEffect, revision: Revision) {
         if !removed.is_lease() {
             let key = removed.to_key();
-            self.events.push(Event { key, effect, operation: "".into(), revision });
+            self.events.push(KeyEvent { key, effect, operation: "".into(), revision });
         }
     }
 }

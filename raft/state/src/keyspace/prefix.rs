@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use super::removals::Removals;
-use super::{Edit, Keyspace};
-use crate::entry::eviction::Scope;
-use crate::keyspace::stored::Stored;
-use crate::keyspace::tree::Tree;
+use super::removals::RemovedKeyTable;
+use super::{Keyspace, WriteView};
+use crate::entry::eviction::EvictionScope;
+use crate::keyspace::stored::StoredKey;
+use crate::keyspace::tree::KeyTree;
 
 impl Keyspace {
     /// Returns how many were stored. The cost is the height of the tree, and one pass over the deadlines if some of them
@@ -15,31 +15,31 @@ impl Keyspace {
         let before = self.stored.root.usage();
         self.stored.remove_range(prefix, prefix_end(prefix).as_deref());
         let removed = before - self.stored.root.usage();
-        let expiring = removed.within(Scope::Expiring);
+        let expiring = removed.in_scope(EvictionScope::Expiring);
         self.bytes -= removed.bytes;
         self.expiring_bytes -= expiring.bytes;
         self.collections -= removed.collections;
-        let stays = |due: &Stored| !due.key().starts_with(prefix);
+        let stays = |due: &StoredKey| !due.key().starts_with(prefix);
         if expiring.keys == self.deadlines.len() {
-            self.deadlines = Tree::default();
+            self.deadlines = KeyTree::default();
         } else if 0 < expiring.keys {
             self.deadlines.retain(&stays);
         }
         if self.collections == 0 {
-            self.field_ends = Tree::default();
+            self.field_deadlines = KeyTree::default();
         } else if 0 < removed.collections {
-            self.field_ends.retain(&stays);
+            self.field_deadlines.retain(&stays);
         }
         self.set_namespaces(Arc::clone(&self.namespaces.settings));
         removed.keys
     }
 }
 
-impl Edit<'_> {
+impl WriteView<'_> {
     /// Removes all keys with `prefix` without visiting them, and so without events. Returns their number, which
     /// includes leases and keys that have just expired.
-    pub fn remove_prefix(&mut self, prefix: &[u8]) -> usize {
-        self.keyspace.removals = Removals::up_to(self.keyspace.applied);
+    pub(crate) fn remove_prefix(&mut self, prefix: &[u8]) -> usize {
+        self.keyspace.removals = RemovedKeyTable::with_floor(self.keyspace.applied);
         (self.keyspace.applied, self.changed) = (self.revision(), true);
         self.changes.is_incomplete = true;
         self.keyspace.remove_prefix(prefix)

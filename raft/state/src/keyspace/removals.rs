@@ -5,7 +5,7 @@
 //!
 //! # Invariant
 //!
-//! [`Removals::last_revision`] is never below the revision of any removed version of the key. It may be above, which
+//! [`RemovedKeyTable::last_revision`] is never below the revision of any removed version of the key. It may be above, which
 //! aborts a transaction needlessly: that takes nine other keys of one bucket that are written and removed between its
 //! `WATCH` and its `EXEC`.
 
@@ -13,7 +13,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use steadfast_codec::types::Revision;
-use steadfast_codec::{Decode, DecodeError, Encode, Format, List, Sink, Source};
+use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, FieldFormat, ListFormat};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Pages are allocated on first use, and copied one by one while a view shares them.
@@ -21,27 +21,27 @@ const PAGES: usize = 32;
 const PAGE_BUCKETS: usize = 32;
 const BUCKET_KEYS: usize = 8;
 
-type Page = [Bucket; PAGE_BUCKETS];
+type RemovalPage = [RemovalBucket; PAGE_BUCKETS];
 
 /// The last revisions of removed keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Removals {
+pub(crate) struct RemovedKeyTable {
     /// Any key may have had this revision.
     floor: Revision,
-    pages: Arc<[Option<Arc<Page>>; PAGES]>,
+    pages: Arc<[Option<Arc<RemovalPage>>; PAGES]>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Bucket {
+struct RemovalBucket {
     /// Fingerprints of keys with their revisions, highest first. Unused slots have revision 0.
     keys: [(u32, Revision); BUCKET_KEYS],
     /// The highest revision of all other keys.
     others: Revision,
 }
 
-impl Removals {
+impl RemovedKeyTable {
     /// Returns the table for when any key with a revision up to `floor` may have been removed.
-    pub fn up_to(floor: Revision) -> Self {
+    pub(crate) fn with_floor(floor: Revision) -> Self {
         Self { floor, ..Self::default() }
     }
 
@@ -50,7 +50,7 @@ impl Removals {
         if revision <= self.floor {
             return;
         }
-        let (index, fingerprint) = locate(key);
+        let (index, fingerprint) = bucket_and_fingerprint(key);
         let bucket = self.bucket_mut(index);
         // It takes its own slot, or else that of the lowest revision.
         let own = bucket.keys.iter().position(|(known, _)| *known == fingerprint);
@@ -66,60 +66,55 @@ impl Removals {
 
     /// Returns the highest revision that a removed version of `key` may have had.
     pub(super) fn last_revision(&self, key: &[u8]) -> Revision {
-        let (index, fingerprint) = locate(key);
+        let (index, fingerprint) = bucket_and_fingerprint(key);
         let Some(page) = &self.pages[index / PAGE_BUCKETS] else { return self.floor };
-        let Bucket { keys, others } = page[index % PAGE_BUCKETS];
+        let RemovalBucket { keys, others } = page[index % PAGE_BUCKETS];
         let own = keys.iter().find(|(known, _)| *known == fingerprint);
         self.floor.max(others).max(own.map(|(_, revision)| *revision).unwrap_or_default())
     }
 
-    fn bucket_mut(&mut self, index: usize) -> &mut Bucket {
+    fn bucket_mut(&mut self, index: usize) -> &mut RemovalBucket {
         let page = &mut Arc::make_mut(&mut self.pages)[index / PAGE_BUCKETS];
-        let page = page.get_or_insert_with(|| Arc::new([Bucket::default(); PAGE_BUCKETS]));
+        let page = page.get_or_insert_with(|| Arc::new([RemovalBucket::default(); PAGE_BUCKETS]));
         &mut Arc::make_mut(page)[index % PAGE_BUCKETS]
     }
 }
 
-/// Returns the index of a key's bucket, and its fingerprint.
-fn locate(key: &[u8]) -> (usize, u32) {
+fn bucket_and_fingerprint(key: &[u8]) -> (usize, u32) {
     let [a, b, _, _, fingerprint @ ..] = xxh3_64(key).to_le_bytes();
-    (
-        usize::from(u16::from_le_bytes([a, b])) % (PAGES * PAGE_BUCKETS),
-        u32::from_le_bytes(fingerprint),
-    )
+    (usize::from(u16::from_le_bytes([a, b])) % (PAGES * PAGE_BUCKETS), u32::from_le_bytes(fingerprint))
 }
 
-impl Encode for Bucket {
-    fn put(&self, out: &mut impl Sink) {
+impl Encode for RemovalBucket {
+    fn put(&self, out: &mut impl ByteSink) {
         let used = self.keys.iter().filter(|(_, revision)| *revision != Revision(0));
         (self.others, used.copied().collect::<Vec<_>>()).put(out);
     }
 }
 
-impl Decode for Bucket {
-    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+impl Decode for RemovalBucket {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         let mut bucket = Self { others: input.read()?, ..Self::default() };
-        let used: Vec<_> = List::U16(BUCKET_KEYS, "number of removed keys").get(input)?;
+        let used: Vec<_> = ListFormat::U16(BUCKET_KEYS, "number of removed keys").get(input)?;
         bucket.keys[..used.len()].copy_from_slice(&used);
         Ok(bucket)
     }
 }
 
 /// `floor u64 | used buckets u16 | (index u16 | others u64 | keys u16 | (fingerprint u32 | revision u64) ...) ...`
-impl Encode for Removals {
-    fn put(&self, out: &mut impl Sink) {
+impl Encode for RemovedKeyTable {
+    fn put(&self, out: &mut impl ByteSink) {
         let pages = self.pages.iter().zip((0_u16..).step_by(PAGE_BUCKETS));
-        let buckets =
-            pages.flat_map(|(page, first)| (first..).zip(page.iter().flat_map(|it| **it)));
-        let used: Vec<_> = buckets.filter(|(_, bucket)| *bucket != Bucket::default()).collect();
+        let buckets = pages.flat_map(|(page, first)| (first..).zip(page.iter().flat_map(|it| **it)));
+        let used: Vec<_> = buckets.filter(|(_, bucket)| *bucket != RemovalBucket::default()).collect();
         (self.floor, used).put(out);
     }
 }
 
-impl Decode for Removals {
-    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
-        let (floor, used): (Revision, Vec<(u16, Bucket)>) = input.read()?;
-        let mut removals = Self::up_to(floor);
+impl Decode for RemovedKeyTable {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        let (floor, used): (Revision, Vec<(u16, RemovalBucket)>) = input.read()?;
+        let mut removals = Self::with_floor(floor);
         for (index, bucket) in used {
             if PAGES * PAGE_BUCKETS <= usize::from(index) {
                 return Err(DecodeError::OutOfBounds { what: "bucket of removed keys" });
@@ -135,8 +130,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_removal_is_forgotten_and_few_are_invented() {
-        let mut removals = Removals::default();
+    fn removals_have_no_false_negatives_and_few_false_positives() {
+        let mut removals = RemovedKeyTable::default();
         let key = |number: u64| number.to_be_bytes();
         // Not in the order of their revisions, as when keys expire.
         let revision = |number: u64| Revision(1 + number * 7_919 % 20_000);
@@ -146,6 +141,6 @@ mod tests {
         let is_invented = |it: &u64| Revision(18_000) < removals.last_revision(&key(*it));
         let invented = (20_000..30_000).filter(is_invented).count();
         assert!(invented < 40, "{invented} of 10,000");
-        assert_eq!(Removals::from_bytes(removals.to_bytes()), Ok(removals));
+        assert_eq!(RemovedKeyTable::from_bytes(removals.to_bytes()), Ok(removals));
     }
 }

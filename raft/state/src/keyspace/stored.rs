@@ -7,7 +7,7 @@ use bytes::Bytes;
 use steadfast_codec::types::{Key, LogTime, Revision, Value};
 
 use crate::values::bloom::Bloom;
-use crate::values::collection::{Collection, Content, Held, Kind};
+use crate::values::collection::{Collection, KeyContent, ValueOrType, ValueType};
 use crate::values::hash::Hash;
 use crate::values::list::List;
 use crate::values::set::Set;
@@ -16,15 +16,13 @@ use crate::values::zset::SortedSet;
 
 /// A key with all that is stored under it. Clones share the allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stored {
-    /// Plain bytes.
-    Plain(Plain),
-    /// Anything else.
-    Collected(Arc<Collected>),
+pub enum StoredKey {
+    String(StoredString),
+    Collection(Arc<StoredCollection>),
 }
 
 // The tree of keys has one of these for each.
-const _: () = assert!(size_of::<Stored>() == 16);
+const _: () = assert!(size_of::<StoredKey>() == 16);
 
 /// A key with plain bytes.
 ///
@@ -36,56 +34,50 @@ const _: () = assert!(size_of::<Stored>() == 16);
 /// `head` is the length of the key, and [`HAS_DEADLINE`]. One allocation instead of three, and 16
 /// bytes to point to it instead of 88, is what makes many small keys fit.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Plain(pub(crate) Arc<[u8]>);
+pub struct StoredString(pub(crate) Arc<[u8]>);
 
-/// A key with a collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Collected {
+pub struct StoredCollection {
     pub(crate) key: Box<[u8]>,
     pub(crate) revision: Revision,
     pub(crate) deadline: Option<LogTime>,
     pub(crate) collection: Collection,
 }
 
-impl Collected {
-    /// Returns the collection.
-    pub fn collection(&self) -> &Collection {
+impl StoredCollection {
+    pub(crate) fn collection(&self) -> &Collection {
         &self.collection
     }
 }
 
-/// A type that a stored value may have.
-pub trait Typed {
-    /// Returns what is stored, if it has this type.
-    fn of(stored: &Stored) -> Option<&Self>;
+pub(crate) trait StoredType {
+    fn from_stored(stored: &StoredKey) -> Option<&Self>;
 }
 
-/// A type of collections.
-pub trait Collects: Typed + Default + Into<Collection> {
-    /// Returns the collection, if it has this type.
-    fn of_mut(collection: &mut Collection) -> Option<&mut Self>;
+pub(crate) trait CollectionType: StoredType + Default + Into<Collection> {
+    fn from_collection_mut(collection: &mut Collection) -> Option<&mut Self>;
 }
 
-impl Typed for Plain {
-    fn of(stored: &Stored) -> Option<&Self> {
+impl StoredType for StoredString {
+    fn from_stored(stored: &StoredKey) -> Option<&Self> {
         match stored {
-            Stored::Plain(plain) => Some(plain),
-            Stored::Collected(_) => None,
+            StoredKey::String(plain) => Some(plain),
+            StoredKey::Collection(_) => None,
         }
     }
 }
 
 macro_rules! collections {
     ($($name:ident)*) => {$(
-        impl Typed for $name {
-            fn of(stored: &Stored) -> Option<&Self> {
-                let collection = stored.collection()?;
+        impl StoredType for $name {
+            fn from_stored(stored: &StoredKey) -> Option<&Self> {
+                let collection = stored.as_collection()?;
                 if let Collection::$name(it) = collection { Some(it) } else { None }
             }
         }
 
-        impl Collects for $name {
-            fn of_mut(collection: &mut Collection) -> Option<&mut Self> {
+        impl CollectionType for $name {
+            fn from_collection_mut(collection: &mut Collection) -> Option<&mut Self> {
                 if let Collection::$name(it) = collection { Some(it) } else { None }
             }
         }
@@ -100,14 +92,13 @@ macro_rules! collections {
 
 collections! { Hash List Set SortedSet Stream Bloom }
 
-impl Stored {
+impl StoredKey {
     /// Copies a key and plain bytes into one allocation.
-    pub fn new(key: &Key, value: &Value, revision: Revision, deadline: Option<LogTime>) -> Self {
-        Self::Plain(Plain::new(key.as_bytes(), value.as_bytes(), revision, deadline))
+    pub(crate) fn new(key: &Key, value: &Value, revision: Revision, deadline: Option<LogTime>) -> Self {
+        Self::String(StoredString::new(key.as_bytes(), value.as_bytes(), revision, deadline))
     }
 
-    /// Puts a collection under a key.
-    pub fn collected(
+    pub(crate) fn from_collection(
         key: &Key,
         mut collection: Collection,
         revision: Revision,
@@ -116,120 +107,107 @@ impl Stored {
         // Track changes from here on, also for a collection loaded from a snapshot.
         collection.take_changed();
         let key = key.as_bytes().into();
-        Self::Collected(Arc::new(Collected { key, revision, deadline, collection }))
+        Self::Collection(Arc::new(StoredCollection { key, revision, deadline, collection }))
     }
 
     /// Returns a lease on a key that does not exist: a collection without items, which no key holds.
-    pub fn lease(key: &Key, revision: Revision, deadline: LogTime) -> Self {
-        Self::collected(key, List::default().into(), revision, Some(deadline))
+    pub(crate) fn new_lease(key: &Key, revision: Revision, deadline: LogTime) -> Self {
+        Self::from_collection(key, List::default().into(), revision, Some(deadline))
     }
 
-    /// Whether it is a lease.
     pub fn is_lease(&self) -> bool {
-        self.collection().is_some_and(Collection::is_empty)
+        self.as_collection().is_some_and(Collection::is_empty)
     }
 
     /// Returns its placeholder in the deadline index. The collection itself would then have two owners, and be
     /// copied on each change.
-    pub(crate) fn due(&self) -> Self {
+    pub(crate) fn deadline_entry(&self) -> Self {
         match self {
-            Self::Plain(_) => self.clone(),
-            Self::Collected(it) => {
-                Self::Plain(Plain::new(&it.key, &[], Revision::default(), it.deadline))
-            }
+            Self::String(_) => self.clone(),
+            Self::Collection(it) => Self::String(StoredString::new(&it.key, &[], Revision::default(), it.deadline)),
         }
     }
 
     /// Returns a hash's placeholder in the index of earliest field expiries.
-    pub(crate) fn due_at(key: &[u8], end: LogTime) -> Self {
-        Self::Plain(Plain::new(key, &[], Revision::default(), Some(end)))
+    pub(crate) fn field_deadline_entry(key: &[u8], end: LogTime) -> Self {
+        Self::String(StoredString::new(key, &[], Revision::default(), Some(end)))
     }
 
-    /// Returns when the first of its fields expires, if it is a hash with such fields.
-    pub(crate) fn first_end(&self) -> Option<LogTime> {
-        self.collection().and_then(Collection::first_end)
+    pub(crate) fn first_field_deadline(&self) -> Option<LogTime> {
+        self.as_collection().and_then(Collection::first_field_deadline)
     }
 
-    /// Returns the bytes of the key.
     pub fn key(&self) -> &[u8] {
         match self {
-            Self::Plain(plain) => plain.key(),
-            Self::Collected(collected) => &collected.key,
+            Self::String(plain) => plain.key(),
+            Self::Collection(collected) => &collected.key,
         }
     }
 
-    /// Returns a copy of the key.
     pub fn to_key(&self) -> Key {
         Key::try_from(Bytes::copy_from_slice(self.key())).expect("what was a key is one")
     }
 
-    /// Returns the type of what is stored.
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> ValueType {
         match self {
-            Self::Plain(_) => Kind::String,
-            Self::Collected(collected) => collected.collection.kind(),
+            Self::String(_) => ValueType::String,
+            Self::Collection(collected) => collected.collection.kind(),
         }
     }
 
-    /// Returns what is stored, as a view that costs nothing.
-    pub fn content(&self) -> Content {
+    /// Returns the content without copying it.
+    pub fn content(&self) -> KeyContent {
         match self {
-            Self::Plain(plain) => Content::Value(plain.value()),
-            Self::Collected(collected) => Content::Collection(collected.collection.clone()),
+            Self::String(plain) => KeyContent::Value(plain.value()),
+            Self::Collection(collected) => KeyContent::Collection(collected.collection.clone()),
         }
     }
 
-    /// Returns what a reader of the key gets.
-    pub fn held(&self) -> Held {
+    pub fn value_or_type(&self) -> ValueOrType {
         match self {
-            Self::Plain(plain) => Held::Value(plain.value()),
-            Self::Collected(_) => Held::Collection(self.kind()),
+            Self::String(plain) => ValueOrType::Value(plain.value()),
+            Self::Collection(_) => ValueOrType::Collection(self.kind()),
         }
     }
 
-    /// Returns the collection, if it is one.
-    pub fn collection(&self) -> Option<&Collection> {
+    pub fn as_collection(&self) -> Option<&Collection> {
         match self {
-            Self::Plain(_) => None,
-            Self::Collected(collected) => Some(&collected.collection),
+            Self::String(_) => None,
+            Self::Collection(collected) => Some(&collected.collection),
         }
     }
 
-    /// Returns the plain bytes, if it is those.
-    pub fn plain(&self) -> Option<&Plain> {
-        Plain::of(self)
+    pub fn as_string(&self) -> Option<&StoredString> {
+        StoredString::from_stored(self)
     }
 
-    /// Returns the shard's count of mutations right after the one that last changed it.
+    /// Returns the shard's revision right after the key's last change.
     pub fn revision(&self) -> Revision {
         match self {
-            Self::Plain(plain) => plain.revision(),
-            Self::Collected(collected) => collected.revision,
+            Self::String(plain) => plain.revision(),
+            Self::Collection(collected) => collected.revision,
         }
     }
 
-    /// Returns the key's expiry time, if it has one.
     pub fn deadline(&self) -> Option<LogTime> {
         match self {
-            Self::Plain(plain) => plain.deadline(),
-            Self::Collected(collected) => collected.deadline,
+            Self::String(plain) => plain.deadline(),
+            Self::Collection(collected) => collected.deadline,
         }
     }
 
     /// Returns when it ceases to exist: its deadline, or when a hash's last field expires.
-    pub fn end(&self) -> Option<LogTime> {
-        let last = self.collection().and_then(Collection::last_end);
+    pub fn effective_deadline(&self) -> Option<LogTime> {
+        let last = self.as_collection().and_then(Collection::last_field_deadline);
         self.deadline().into_iter().chain(last).min()
     }
 
-    /// Whether the key exists at this time.
     pub fn exists_at(&self, now: LogTime) -> bool {
-        self.lasts_at(now) && !self.is_lease()
+        self.is_unexpired_at(now) && !self.is_lease()
     }
 
-    /// Whether its end, if it has one, is later than this.
-    pub fn lasts_at(&self, now: LogTime) -> bool {
-        self.end().is_none_or(|end| now < end)
+    pub(crate) fn is_unexpired_at(&self, now: LogTime) -> bool {
+        self.effective_deadline().is_none_or(|end| now < end)
     }
 }
 
@@ -239,7 +217,7 @@ const HAS_DEADLINE: u16 = 1 << 15;
 const FIXED_BYTES: usize = 10;
 const DEADLINE_BYTES: usize = 8;
 
-impl Plain {
+impl StoredString {
     fn new(key: &[u8], value: &[u8], revision: Revision, deadline: Option<LogTime>) -> Self {
         let flag = if deadline.is_some() { HAS_DEADLINE } else { 0 };
         let head = flag | u16::try_from(key.len()).expect("a key is within its bound");
@@ -257,20 +235,18 @@ impl Plain {
         Self(bytes)
     }
 
-    /// Returns the bytes of the value.
     pub fn value_bytes(&self) -> &[u8] {
         &self.0[self.value_start()..]
     }
 
-    /// Returns the value. Its bytes are not copied: it holds on to them.
+    /// Returns the value, sharing its bytes without a copy.
     pub fn value(&self) -> Value {
-        let bytes = Bytes::from_owner(ValueOf(self.clone()));
+        let bytes = Bytes::from_owner(StringValueOwner(self.clone()));
         Value::try_from(bytes).expect("what was a value is one")
     }
 
-    /// Returns the key's expiry time.
-    pub fn deadline(&self) -> Option<LogTime> {
-        self.has_deadline().then(|| LogTime(self.number(FIXED_BYTES)))
+    pub(crate) fn deadline(&self) -> Option<LogTime> {
+        self.has_deadline().then(|| LogTime(self.read_u64_at(FIXED_BYTES)))
     }
 
     fn key(&self) -> &[u8] {
@@ -278,15 +254,15 @@ impl Plain {
     }
 
     fn revision(&self) -> Revision {
-        Revision(self.number(2))
+        Revision(self.read_u64_at(2))
     }
 
-    fn head(&self) -> u16 {
+    fn header(&self) -> u16 {
         u16::from_be_bytes([self.0[0], self.0[1]])
     }
 
     fn has_deadline(&self) -> bool {
-        self.head() & HAS_DEADLINE != 0
+        self.header() & HAS_DEADLINE != 0
     }
 
     fn key_start(&self) -> usize {
@@ -294,16 +270,16 @@ impl Plain {
     }
 
     fn value_start(&self) -> usize {
-        self.key_start() + usize::from(self.head() & !HAS_DEADLINE)
+        self.key_start() + usize::from(self.header() & !HAS_DEADLINE)
     }
 
-    fn number(&self, at: usize) -> u64 {
+    fn read_u64_at(&self, at: usize) -> u64 {
         let bytes = self.0[at..].first_chunk();
         u64::from_be_bytes(*bytes.expect("it was made with all its parts"))
     }
 }
 
-impl fmt::Debug for Plain {
+impl fmt::Debug for StoredString {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Plain")
             .field("key", &self.key().escape_ascii().to_string())
@@ -314,10 +290,10 @@ impl fmt::Debug for Plain {
     }
 }
 
-/// The value of what is stored, as its own owner.
-struct ValueOf(Plain);
+/// Owns a stored string and exposes its value.
+struct StringValueOwner(StoredString);
 
-impl AsRef<[u8]> for ValueOf {
+impl AsRef<[u8]> for StringValueOwner {
     fn as_ref(&self) -> &[u8] {
         self.0.value_bytes()
     }

@@ -7,28 +7,26 @@ use std::collections::BTreeMap;
 
 use steadfast_codec::types::Revision;
 
-use super::removals::Removals;
-use super::{Changes, Keyspace};
-use crate::keyspace::stored::Stored;
+use super::removals::RemovedKeyTable;
+use super::{EntryChanges, Keyspace};
+use crate::keyspace::stored::StoredKey;
 
-/// What keys held before some writes.
 #[derive(Debug)]
-pub struct Undo {
-    pub(super) stored: BTreeMap<Box<[u8]>, Option<Stored>>,
+pub struct UndoLog {
+    pub(super) stored: BTreeMap<Box<[u8]>, Option<StoredKey>>,
     applied: Revision,
-    removals: Removals,
+    removals: RemovedKeyTable,
 }
 
-/// A point within an entry to go back to.
 #[derive(Debug)]
 pub struct Savepoint {
     /// What the keys that were written since held before.
-    pub undo: Undo,
+    pub undo: UndoLog,
     changed_keys: usize,
     events: usize,
 }
 
-impl Undo {
+impl UndoLog {
     /// Saves what `key` holds, unless it was saved before.
     pub fn save(&mut self, keyspace: &Keyspace, key: &[u8]) {
         if !self.stored.contains_key(key) {
@@ -37,7 +35,7 @@ impl Undo {
     }
 
     /// Also undoes what `later` does.
-    pub fn extend(&mut self, later: Self) {
+    pub(crate) fn extend(&mut self, later: Self) {
         for (key, before) in later.stored {
             self.stored.entry(key).or_insert(before);
         }
@@ -45,30 +43,29 @@ impl Undo {
 }
 
 impl Keyspace {
-    /// Begins to record what undoes the writes that follow.
-    pub fn undo(&self) -> Undo {
-        Undo { stored: BTreeMap::new(), applied: self.applied, removals: self.removals.clone() }
+    pub(crate) fn begin_undo_log(&self) -> UndoLog {
+        UndoLog { stored: BTreeMap::new(), applied: self.applied, removals: self.removals.clone() }
     }
 
-    /// Does the same within an entry that has made these changes so far.
-    pub fn savepoint(&self, changes: &Changes) -> Savepoint {
+    /// Begins a savepoint in an entry with these changes so far.
+    pub fn savepoint(&self, changes: &EntryChanges) -> Savepoint {
         // All fields are named: whatever a write records there must be undone with it. Only a deletion by prefix leaves
         // them incomplete, and that is never undone.
-        let Changes { keys, events, gone: _, expired: _, evicted: _, is_incomplete: _ } = changes;
-        Savepoint { undo: self.undo(), changed_keys: keys.len(), events: events.len() }
+        let EntryChanges { keys, events, to_free: _, expired: _, evicted: _, is_incomplete: _ } = changes;
+        Savepoint { undo: self.begin_undo_log(), changed_keys: keys.len(), events: events.len() }
     }
 
     /// Undoes the writes since a savepoint, and their events.
-    pub fn restore(&mut self, savepoint: Savepoint, changes: &mut Changes) {
+    pub fn roll_back_to(&mut self, savepoint: Savepoint, changes: &mut EntryChanges) {
         self.roll_back(savepoint.undo, changes);
         changes.keys.truncate(savepoint.changed_keys);
         changes.events.truncate(savepoint.events);
     }
 
     /// Puts back what `undo` has saved. Large collections that this displaces go to `changes`, to be freed later.
-    pub fn roll_back(&mut self, undo: Undo, changes: &mut Changes) {
+    pub(crate) fn roll_back(&mut self, undo: UndoLog, changes: &mut EntryChanges) {
         for (key, before) in undo.stored {
-            changes.free(match before {
+            changes.defer_free_if_large(match before {
                 Some(stored) => self.store(stored),
                 None => self.remove(&key),
             });

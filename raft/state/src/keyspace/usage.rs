@@ -3,14 +3,12 @@
 use std::iter::Sum;
 use std::ops::{Add, Sub};
 
-use super::counted_bytes;
-use super::stored::Stored;
-use crate::entry::eviction::Scope;
+use super::accounted_bytes;
+use super::stored::StoredKey;
+use crate::entry::eviction::EvictionScope;
 
-/// The totals of some stored keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
-    /// How many there are.
+pub struct KeyTotals {
     pub keys: usize,
     /// Their accounted bytes.
     pub bytes: u64,
@@ -20,15 +18,13 @@ pub struct Usage {
     expiring_bytes: u64,
 }
 
-impl Usage {
-    /// Returns that of one key.
-    pub fn of(stored: &Stored) -> Self {
-        let collections = stored.collection().is_some().into();
-        Self { collections, ..Self::of_size(counted_bytes(stored), stored.deadline().is_some()) }
+impl KeyTotals {
+    pub fn for_key(stored: &StoredKey) -> Self {
+        let collections = stored.as_collection().is_some().into();
+        Self { collections, ..Self::for_key_size(accounted_bytes(stored), stored.deadline().is_some()) }
     }
 
-    /// Returns that of one key of so many bytes.
-    pub fn of_size(bytes: u64, expires: bool) -> Self {
+    pub(crate) fn for_key_size(bytes: u64, expires: bool) -> Self {
         Self {
             keys: 1,
             bytes,
@@ -38,26 +34,23 @@ impl Usage {
         }
     }
 
-    /// Returns the part of it that is in `scope`.
-    pub fn within(self, scope: Scope) -> Self {
+    pub fn in_scope(self, scope: EvictionScope) -> Self {
         match scope {
-            Scope::Nothing => Self::default(),
-            Scope::Expiring => {
-                Self { keys: self.expiring_keys, bytes: self.expiring_bytes, ..self }
-            }
-            Scope::All => self,
+            EvictionScope::Nothing => Self::default(),
+            EvictionScope::Expiring => Self { keys: self.expiring_keys, bytes: self.expiring_bytes, ..self },
+            EvictionScope::All => self,
         }
     }
 }
 
-impl Stored {
+impl StoredKey {
     /// Whether a policy of this scope may evict it.
-    pub fn is_in(&self, scope: Scope) -> bool {
-        scope == Scope::All || scope == Scope::Expiring && self.deadline().is_some()
+    pub fn is_in_scope(&self, scope: EvictionScope) -> bool {
+        scope == EvictionScope::All || scope == EvictionScope::Expiring && self.deadline().is_some()
     }
 }
 
-impl Add for Usage {
+impl Add for KeyTotals {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
@@ -71,7 +64,7 @@ impl Add for Usage {
     }
 }
 
-impl Sub for Usage {
+impl Sub for KeyTotals {
     type Output = Self;
 
     fn sub(self, other: Self) -> Self {
@@ -85,7 +78,7 @@ impl Sub for Usage {
     }
 }
 
-impl Sum for Usage {
+impl Sum for KeyTotals {
     fn sum<I: Iterator<Item = Self>>(parts: I) -> Self {
         parts.fold(Self::default(), Add::add)
     }

@@ -2,79 +2,71 @@
 
 use steadfast_codec::{Encode, limits};
 
-use super::{Growth, State};
+use super::{MemoryGrowth, ShardStateMachine};
 use crate::commands::string::increment::SUM_BYTES_MAX;
-use crate::entry::call::Call;
+use crate::entry::call::RedisCall;
 use crate::entry::request::{KeyCommand, RequestMode, WriteRequest};
-use crate::entry::{Command, Entry};
-use crate::keyspace::{Changes, KEY_OVERHEAD_BYTES};
+use crate::entry::{CommandEntry, LogCommand};
+use crate::keyspace::{EntryChanges, KEY_OVERHEAD_BYTES};
 
-/// The maximum accounted size of a string key.
-const PLAIN_BYTES_MAX: u64 =
-    (limits::KEY_BYTES_MAX + limits::VALUE_BYTES_MAX) as u64 + KEY_OVERHEAD_BYTES;
+const STRING_KEY_BYTES_MAX: u64 = (limits::KEY_BYTES_MAX + limits::VALUE_BYTES_MAX) as u64 + KEY_OVERHEAD_BYTES;
 /// Steps for a command or condition that is not a call.
 const ITEM_STEPS: u64 = 2;
 /// Steps for choosing and evicting a key.
 const EVICTION_STEPS: u64 = 4;
 
-impl State {
-    /// Returns the steps of applying `entry` now.
-    pub fn steps(&self, entry: &Entry) -> u64 {
-        let commands: u64 = entry.commands.iter().map(|it| self.command_steps(it)).sum();
+impl ShardStateMachine {
+    pub fn estimate_steps(&self, entry: &CommandEntry) -> u64 {
+        let commands: u64 = entry.commands.iter().map(|it| self.estimate_command_steps(it)).sum();
         let expired = self.keyspace.count_expired(entry.stamp, entry.expired_max);
         let evicted = entry.eviction.as_ref().map_or(0, |eviction| {
-            let over_bytes = self.bytes().saturating_sub(eviction.bytes_max)
-                + self.namespaces().bytes_over_quota();
+            let over_bytes = self.bytes().saturating_sub(eviction.bytes_max) + self.namespaces().bytes_over_quota();
             (over_bytes / KEY_OVERHEAD_BYTES).min(eviction.keys_max.into())
         });
         commands + expired + evicted * EVICTION_STEPS
     }
 
-    /// Returns the steps of applying one command now.
-    pub fn command_steps(&self, command: &Command) -> u64 {
-        let Some(request) = command.request() else { return ITEM_STEPS };
+    pub fn estimate_command_steps(&self, command: &LogCommand) -> u64 {
+        let Some(request) = command.as_write_request() else { return ITEM_STEPS };
         let calls = request.calls().map(|call| call.steps(&self.keyspace));
-        ITEM_STEPS * request.items() as u64 + calls.sum::<u64>()
+        ITEM_STEPS * request.transaction_item_count() as u64 + calls.sum::<u64>()
     }
 
-    /// Returns what a command would add if it were applied now.
-    pub fn growth(&self, command: &Command) -> Growth {
+    pub fn estimate_growth(&self, command: &LogCommand) -> MemoryGrowth {
         let adds_nothing = |request: &WriteRequest| match (&request.mode, &request.commands[..]) {
             (RequestMode::Single, [KeyCommand::Delete(_)]) => true,
             // An existing number may gain a digit; that is no reason to reject increments.
-            (RequestMode::Single, [KeyCommand::Increment(it)]) => {
-                self.keyspace.get(&it.key).is_some()
-            }
+            (RequestMode::Single, [KeyCommand::Increment(it)]) => self.keyspace.get(&it.key).is_some(),
             _ => false,
         };
-        if command.request().is_none_or(adds_nothing) {
-            return Growth::default();
+        if command.as_write_request().is_none_or(adds_nothing) {
+            return MemoryGrowth::default();
         }
-        let (mut after, mut changes) = (self.clone(), Changes::default());
-        after.execute(command, &mut changes);
+        let (mut after, mut changes) = (self.clone(), EntryChanges::default());
+        after.apply_command(command, &mut changes);
         let largest = |state: &Self| {
             let keys = changes.keys.iter().map(|key| state.keyspace.key_bytes(key.as_bytes()));
             keys.max().unwrap_or(0)
         };
         let (before, now) = (largest(self), largest(&after));
-        Growth {
+        MemoryGrowth {
             bytes: after.bytes().saturating_sub(self.bytes()),
             key_bytes: if before < now { now } else { 0 },
         }
     }
 
     /// Returns an upper bound on a command's growth in any state, if there is one. Cheaper.
-    pub fn growth_max(command: &Command) -> u64 {
-        let Some(request) = command.request() else { return 0 };
+    pub fn growth_max(command: &LogCommand) -> u64 {
+        let Some(request) = command.as_write_request() else { return 0 };
         // Some calls write more than their arguments: a bit set far past the end.
         let more = request.calls().count() as u64 * limits::VALUE_BYTES_MAX as u64;
-        argument_bytes(request).saturating_add(more)
+        stored_bytes_max(request).saturating_add(more)
     }
 
     /// Returns an upper bound on the accounted size of the largest key that a command writes. Cheaper than
-    /// [`State::growth`].
-    pub fn key_bytes_max(&self, command: &Command) -> u64 {
-        let Some(batch) = command.request().filter(|it| it.batch_options().is_some()) else {
+    /// [`ShardStateMachine::estimate_growth`].
+    pub fn key_bytes_max(&self, command: &LogCommand) -> u64 {
+        let Some(batch) = command.as_write_request().filter(|it| it.batch_options().is_some()) else {
             return Self::growth_max(command);
         };
         let collections = batch.keys().map(|key| self.keyspace.collection_bytes(key));
@@ -86,16 +78,16 @@ impl State {
                 largest + moves as u64 * limits::VALUE_BYTES_MAX as u64
             }
         };
-        argument_bytes(batch).saturating_add(existing).max(PLAIN_BYTES_MAX)
+        stored_bytes_max(batch).saturating_add(existing).max(STRING_KEY_BYTES_MAX)
     }
 }
 
 /// Returns the most that storing all of a request's arguments adds. Unbounded if a call copies other data.
-fn argument_bytes(request: &WriteRequest) -> u64 {
-    if request.calls().any(Call::copies) {
+fn stored_bytes_max(request: &WriteRequest) -> u64 {
+    if request.calls().any(RedisCall::may_amplify_writes) {
         return u64::MAX;
     }
-    let words = request.calls().map(|call| call.words.len() as u64).sum::<u64>();
-    let items = request.items() as u64 * (KEY_OVERHEAD_BYTES + SUM_BYTES_MAX);
-    request.encoded_len() as u64 + words * KEY_OVERHEAD_BYTES + items
+    let args = request.calls().map(|call| call.args.len() as u64).sum::<u64>();
+    let items = request.transaction_item_count() as u64 * (KEY_OVERHEAD_BYTES + SUM_BYTES_MAX);
+    request.encoded_len() as u64 + args * KEY_OVERHEAD_BYTES + items
 }

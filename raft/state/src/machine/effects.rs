@@ -10,35 +10,33 @@
 //! ```
 //!
 //! The client gets the script's result once the entry is applied. It must be applied to exactly the state that was
-//! copied: [`steadfast_raft::replica::write::propose`] ensures that, and [`ScriptReply::check`] verifies it.
+//! copied: [`steadfast_raft::replica::write_snapshot::propose`] ensures that, and [`ScriptReply::merge_into`] verifies it.
 
 use steadfast_codec::limits;
 use steadfast_codec::types::{Revision, Slot};
 
-use super::State;
-use crate::commands::fit;
-use crate::commands::script::{Interpreter, KeyScope, SLOW, Stage};
-use crate::entry::call::{Call, Output};
+use super::ShardStateMachine;
+use crate::commands::check_reply_size;
+use crate::commands::script::{NEEDS_FULL_RUN, ScriptKeyScope, ScriptRunnerFn, ScriptStage};
+use crate::entry::call::{CallReply, RedisCall};
 use crate::entry::eviction::EVICTION_BYTES;
-use crate::entry::reply::{CommandResult, KeyResult, Reply, WriteResult};
+use crate::entry::reply::{CommandReply, CommandResult, KeyResult, WriteResult};
 use crate::entry::request::{BatchOptions, WriteRequest};
-use crate::entry::{Command, Entry, codec};
+use crate::entry::{CommandEntry, LogCommand, codec};
 use crate::failure::{Failure, FailureKind};
-use crate::keyspace::Changes;
+use crate::keyspace::EntryChanges;
 use crate::limit;
 
-/// The result of running an entry's scripts.
 #[derive(Debug)]
-pub struct Effects {
+pub struct ScriptEffects {
     /// The entry as it goes into the log.
-    pub entry: Entry,
+    pub entry: CommandEntry,
     /// For each command that had scripts, the reply to its client.
     pub script_replies: Vec<Option<ScriptReply>>,
     /// The trailing commands that did not fit in the entry. The first always fits.
-    pub rest: Vec<Command>,
+    pub overflow: Vec<LogCommand>,
 }
 
-/// The reply to a script's client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScriptReply {
     result: CommandResult,
@@ -46,10 +44,8 @@ pub struct ScriptReply {
 }
 
 impl ScriptReply {
-    /// Returns the replies of the calls, if they ran.
-    pub fn outputs(&self) -> impl Iterator<Item = &Output> {
-        let result =
-            if let CommandResult::Write(result) = &self.result { Some(result) } else { None };
+    pub fn call_replies(&self) -> impl Iterator<Item = &CallReply> {
+        let result = if let CommandResult::Write(result) = &self.result { Some(result) } else { None };
         result.into_iter().flat_map(WriteResult::outputs)
     }
 
@@ -58,78 +54,76 @@ impl ScriptReply {
     /// # Panics
     ///
     /// If the entry was applied to another state than the scripts ran on.
-    pub fn check(self, reply: &Reply) -> Reply {
+    pub fn merge_into(self, reply: &CommandReply) -> CommandReply {
         assert_eq!(reply.applied, self.applied, "a script ran on another state than its entry met");
-        Reply { result: self.result, ..*reply }
+        CommandReply { result: self.result, ..*reply }
     }
 }
 
-impl Command {
+impl LogCommand {
     /// Whether it contains scripts, and so must not be logged as it is.
     pub fn has_scripts(&self) -> bool {
-        self.request().is_some_and(WriteRequest::has_scripts)
+        self.as_write_request().is_some_and(WriteRequest::has_scripts)
     }
 }
 
-impl State {
+impl ShardStateMachine {
     /// Runs the scripts of an entry on this copy of the state, and replaces them with their writes.
-    pub fn run_scripts(&mut self, entry: Entry, run: &mut Interpreter<'_>) -> Effects {
-        let Entry { stamp, expired_max, eviction, commands } = entry;
-        let mut changes = Changes::default();
-        self.keyspace.pass(stamp, expired_max, &mut changes);
+    pub fn run_scripts(&mut self, entry: CommandEntry, run: &mut ScriptRunnerFn<'_>) -> ScriptEffects {
+        let CommandEntry { stamp, expired_max, eviction, commands } = entry;
+        let mut changes = EntryChanges::default();
+        self.keyspace.advance_time(stamp, expired_max, &mut changes);
         let mut scripts = commands.iter().filter(|command| command.has_scripts()).count();
         let (mut done, mut script_replies) = (Vec::with_capacity(commands.len()), Vec::new());
         let mut bytes = codec::ENTRY_HEADER_BYTES + EVICTION_BYTES;
         let mut commands = commands.into_iter();
         while let Some(command) = commands.next() {
-            let (mut instead, mut answer) = (None, None);
-            if let Command::Write(batch) = &command
+            let (mut instead, mut reply) = (None, None);
+            if let LogCommand::Write(batch) = &command
                 && let Some(options) = batch.batch_options()
                 && batch.has_scripts()
             {
                 scripts -= 1;
-                let (calls, result) = self.run_ahead(batch, options, run);
+                let (calls, result) = self.stage_batch(batch, options, run);
                 instead = Some(calls);
-                answer = Some(ScriptReply { result, applied: self.applied() });
+                reply = Some(ScriptReply { result, applied: self.revision() });
             } else if 0 < scripts {
                 // Later commands see its effects.
-                self.execute(&command, &mut changes);
+                self.apply_command(&command, &mut changes);
             }
             bytes += codec::command_bytes(instead.as_ref().unwrap_or(&command));
             if limits::ENTRY_BYTES_MAX < bytes && !done.is_empty() {
-                let rest = [command].into_iter().chain(commands).collect();
-                return Effects {
-                    entry: Entry { stamp, expired_max, eviction, commands: done },
+                let overflow = [command].into_iter().chain(commands).collect();
+                return ScriptEffects {
+                    entry: CommandEntry { stamp, expired_max, eviction, commands: done },
                     script_replies,
-                    rest,
+                    overflow,
                 };
             }
             done.push(instead.unwrap_or(command));
-            script_replies.push(answer);
+            script_replies.push(reply);
         }
-        Effects {
-            entry: Entry { stamp, expired_max, eviction, commands: done },
+        ScriptEffects {
+            entry: CommandEntry { stamp, expired_max, eviction, commands: done },
             script_replies,
-            rest: Vec::new(),
+            overflow: Vec::new(),
         }
     }
 
     /// Runs a batch that contains scripts. Returns an equivalent command without scripts.
-    fn run_ahead(
+    fn stage_batch(
         &mut self,
         batch: &WriteRequest,
         options: &BatchOptions,
-        run: &mut Interpreter<'_>,
-    ) -> (Command, CommandResult) {
-        let instead = |calls: Vec<Call>| {
-            let output_bytes_max =
-                u32::try_from(limits::SCRIPT_ANSWERS_BYTES_MAX).expect("some MiB");
+        run: &mut ScriptRunnerFn<'_>,
+    ) -> (LogCommand, CommandResult) {
+        let instead = |calls: Vec<RedisCall>| {
+            let output_bytes_max = u32::try_from(limits::SCRIPT_REPLIES_BYTES_MAX).expect("some MiB");
             let BatchOptions { release, visits_max, seed, .. } = *options;
-            let options =
-                BatchOptions { release, output_bytes_max, visits_max, seed, ..Default::default() };
-            Command::Write(WriteRequest::batch(Vec::new(), calls, options))
+            let options = BatchOptions { release, output_bytes_max, visits_max, seed, ..Default::default() };
+            LogCommand::Write(WriteRequest::batch(Vec::new(), calls, options))
         };
-        self.keyspace.upgrade(options.release);
+        self.keyspace.upgrade_release(options.release);
         if !self.owns_keys(batch.keys()) {
             return (instead(Vec::new()), CommandResult::WrongShard { epoch: self.epoch });
         }
@@ -137,53 +131,52 @@ impl State {
             let refused = WriteResult::ConditionFailed { current: None };
             return (instead(Vec::new()), CommandResult::Write(refused));
         }
-        let mut stage = Stage::new(std::mem::take(&mut self.keyspace), options);
+        let mut stage = ScriptStage::new(std::mem::take(&mut self.keyspace), options);
         let mut outputs = Vec::with_capacity(batch.commands.len());
-        let whole = stage.attempt(|stage| {
+        let whole = stage.run_atomically(|stage| {
             let mut room = usize::try_from(options.output_bytes_max).unwrap_or(usize::MAX);
             for (at, call) in batch.calls().enumerate() {
-                let output = match options.script_time.failure(at) {
+                let output = match options.script_time.trial_failure_at(at) {
                     Some(why) => why.clone().into(),
-                    None => stage.attempt(|stage| fit(self.run_call(call, stage, run)?, room)),
+                    None => {
+                        stage.run_atomically(|stage| check_reply_size(self.run_staged_call(call, stage, run)?, room))
+                    }
                 };
-                if stage.is_brief() && output.failed_with(FailureKind::Slow) {
-                    return Err(SLOW);
+                if stage.has_brief_time_limit() && output.failed_with(FailureKind::Slow) {
+                    return Err(NEEDS_FULL_RUN);
                 }
-                if let Some(why) = limit::aborting(&output).filter(|_| options.is_transaction) {
+                if let Some(why) = limit::abort_error_for(&output).filter(|_| options.is_transaction) {
                     return Err(why);
                 }
-                room = room.saturating_sub(output.bytes());
+                room = room.saturating_sub(output.approx_bytes());
                 outputs.push(output);
             }
-            Ok(Output::Done)
+            Ok(CallReply::Done)
         });
-        let outputs = if whole == Output::Done { outputs } else { vec![whole] };
-        let (keyspace, calls) = stage.end();
+        let outputs = if whole == CallReply::Done { outputs } else { vec![whole] };
+        let (keyspace, calls) = stage.finish();
         self.keyspace = keyspace;
         let result = WriteResult::executed(outputs.into_iter().map(KeyResult::Output));
         (instead(calls), CommandResult::Write(result))
     }
 
-    fn run_call(
+    fn run_staged_call(
         &self,
-        call: &Call,
-        stage: &mut Stage,
-        run: &mut Interpreter<'_>,
-    ) -> Result<Output, Failure> {
-        let Some(script) = call.script() else { return Ok(stage.execute(call)) };
-        let reply = stage.run(&script, self.key_scope(call), run)?;
-        Ok(stage.publishing(reply))
+        call: &RedisCall,
+        stage: &mut ScriptStage,
+        run: &mut ScriptRunnerFn<'_>,
+    ) -> Result<CallReply, Failure> {
+        let Some(script) = call.as_script() else { return Ok(stage.execute_and_record(call)) };
+        let reply = stage.run_script(&script, self.key_scope(call), run)?;
+        Ok(stage.attach_published(reply))
     }
 
-    /// Returns where the keys of a script must be.
-    fn key_scope(&self, call: &Call) -> KeyScope {
+    fn key_scope(&self, call: &RedisCall) -> ScriptKeyScope {
         let all = [0, Slot::COUNT - 1].map(Slot::new);
         match (&self.slots[..], call.keys().next()) {
-            ([slots], _) if [Some(*slots.start()), Some(*slots.end())] == all => {
-                KeyScope::Everywhere
-            }
-            (_, Some(key)) => KeyScope::Slot(Slot::of_bytes(key)),
-            (_, None) => KeyScope::Nowhere,
+            ([slots], _) if [Some(*slots.start()), Some(*slots.end())] == all => ScriptKeyScope::Everywhere,
+            (_, Some(key)) => ScriptKeyScope::Slot(Slot::for_key_bytes(key)),
+            (_, None) => ScriptKeyScope::Nowhere,
         }
     }
 }

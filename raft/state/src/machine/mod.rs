@@ -11,9 +11,9 @@
 //!   +---------------------------------------------------------+
 //! ```
 //!
-//! [`State::apply`] is the only way to change it. It depends only on its arguments, changes only the state and iterates
+//! [`ShardStateMachine::apply`] is the only way to change it. It depends only on its arguments, changes only the state and iterates
 //! over nothing unordered, so replicas that apply the same entries in the same order are equal (invariant 3 of the
-//! design). Every input to a result is in the entry or in the state (D4). What commands do to keys is in
+//! design). Every input to a result is in the entry or in the state (decision 2). What commands do to keys is in
 //! [`crate::commands`].
 //!
 //! # Invariants
@@ -25,21 +25,21 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use steadfast_codec::types::{Epoch, Key, LogTime, Revision, Slot};
+use steadfast_codec::types::{Key, LogTime, MapEpoch, Revision, Slot};
 
-use self::meta::Meta;
-use crate::commands::{self, Looked};
+use self::meta::ClusterMap;
+use crate::commands::{self, ReadOutcome};
 use crate::context::CallContext;
-use crate::entry::call::Call;
-use crate::entry::eviction::Policy;
+use crate::entry::call::RedisCall;
+use crate::entry::eviction::EvictionPolicy;
 use crate::entry::meta::MetaCommand;
-use crate::entry::reply::{CommandResult, Reply};
+use crate::entry::reply::{CommandReply, CommandResult};
 use crate::entry::request::WriteRequest;
-use crate::entry::{Command, Entry};
+use crate::entry::{CommandEntry, LogCommand};
+use crate::keyspace::access_stats::key_hash;
 use crate::keyspace::namespaces::ShardNamespaces;
-pub use crate::keyspace::stored::Stored;
-use crate::keyspace::uses::hash;
-use crate::keyspace::{Changes, Keyspace, counted_bytes};
+pub use crate::keyspace::stored::StoredKey;
+use crate::keyspace::{EntryChanges, Keyspace, accounted_bytes};
 
 pub mod content;
 mod cost;
@@ -52,108 +52,98 @@ pub mod release;
 /// A clone is a point-in-time view, made in O(1). While it lives, the state copies the parts that it changes, so drop
 /// it soon.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct State {
+pub struct ShardStateMachine {
     keyspace: Keyspace,
     /// Ascending, non-empty, non-adjacent ranges.
     slots: Arc<[RangeInclusive<Slot>]>,
-    epoch: Epoch,
+    epoch: MapEpoch,
     /// Outside the meta shard it has only namespaces.
-    meta: Arc<Meta>,
+    meta: Arc<ClusterMap>,
 }
 
-/// The result of applying an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Applied {
+pub struct ApplyOutcome {
     /// The replies to its commands, in order.
-    pub replies: Vec<Reply>,
-    /// The changes that they made.
-    pub changes: Changes,
+    pub replies: Vec<CommandReply>,
+    pub changes: EntryChanges,
 }
 
 /// What a command would add if it were applied now.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Growth {
-    /// By how much [`State::bytes`] would grow.
+pub struct MemoryGrowth {
+    /// By how much [`ShardStateMachine::bytes`] would grow.
     pub bytes: u64,
     /// The accounted size of the largest key that it would write, if larger than any of them now; else 0.
     pub key_bytes: u64,
 }
 
-/// The shard does not own the key's slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the slot belongs to another shard, as of epoch {epoch} of the slot map")]
 pub struct NotOwner {
     /// The version of the slot map that the shard knows. 0: it owns nothing yet.
-    pub epoch: Epoch,
+    pub epoch: MapEpoch,
 }
 
-impl State {
+impl ShardStateMachine {
     /// Returns it with another keyspace, to test what snapshots hold of one.
     pub fn with_keyspace(self, keyspace: Keyspace) -> Self {
         Self { keyspace, ..self }
     }
 
-    /// Returns its keys and values.
     pub fn keyspace(&self) -> &Keyspace {
         &self.keyspace
     }
 
-    /// Applies one committed entry, whose commands have passed [`Command::check_supported`].
-    pub fn apply(&mut self, entry: &Entry) -> Applied {
-        let mut changes = Changes::default();
-        self.keyspace.pass(entry.stamp, entry.expired_max, &mut changes);
-        let before = self.applied();
+    /// Applies one committed entry, whose commands have passed [`LogCommand::check_supported`].
+    pub fn apply(&mut self, entry: &CommandEntry) -> ApplyOutcome {
+        let mut changes = EntryChanges::default();
+        self.keyspace.advance_time(entry.stamp, entry.expired_max, &mut changes);
+        let before = self.revision();
         let commands = entry.commands.iter();
-        let replies = commands.map(|command| self.execute(command, &mut changes)).collect();
+        let replies = commands.map(|command| self.apply_command(command, &mut changes)).collect();
         if let Some(eviction) = &entry.eviction {
-            self.keyspace.make_room(eviction, before, &mut changes);
+            self.keyspace.apply_eviction(eviction, before, &mut changes);
         }
-        Applied { replies, changes }
+        ApplyOutcome { replies, changes }
     }
 
-    /// Returns what is stored under `key`, if the key exists.
-    pub fn get(&self, key: &Key) -> Result<Option<&Stored>, NotOwner> {
-        self.check_owner(Slot::of(key))?;
+    pub fn get(&self, key: &Key) -> Result<Option<&StoredKey>, NotOwner> {
+        self.check_owner(Slot::for_key(key))?;
         Ok(self.keyspace.get(key))
     }
 
     /// Runs read-only calls at the leader's time `now`, and returns as many results as fit.
-    pub fn read(
-        &self,
-        calls: &[Call],
-        now: LogTime,
-        context: CallContext,
-    ) -> Result<Looked, NotOwner> {
-        if !self.owns_keys(calls.iter().flat_map(Call::keys)) {
+    pub fn run_reads(&self, calls: &[RedisCall], now: LogTime, context: CallContext) -> Result<ReadOutcome, NotOwner> {
+        if !self.owns_keys(calls.iter().flat_map(RedisCall::keys)) {
             return Err(NotOwner { epoch: self.epoch });
         }
-        Ok(commands::look(calls, &self.keyspace, now, context))
+        Ok(commands::run_read_calls(calls, &self.keyspace, now, context))
     }
 
     /// Returns the stored keys from `from` upwards, except those that another shard owns. A skipped key yields `None`,
     /// so that the caller can bound the work.
-    pub fn scan(&self, from: &[u8]) -> impl Iterator<Item = (&[u8], Option<&Stored>)> {
+    pub fn scan(&self, from: &[u8]) -> impl Iterator<Item = (&[u8], Option<&StoredKey>)> {
         self.keyspace.iter_from(from).map(|stored| {
-            let is_here = stored.exists_at(self.now()) && self.owns(Slot::of_bytes(stored.key()));
+            let is_here = stored.exists_at(self.now()) && self.owns_slot(Slot::for_key_bytes(stored.key()));
             (stored.key(), is_here.then_some(stored))
         })
     }
 
     /// Visits a bounded number of keys from `from` upwards, calling `see` with each existing key's accounted size and
     /// use count. Returns where to resume.
-    pub fn weigh(
+    pub fn visit_key_sizes(
         &self,
         from: &[u8],
         visits: usize,
-        mut see: impl FnMut(&Stored, u64, u8),
+        mut see: impl FnMut(&StoredKey, u64, u8),
     ) -> Option<Vec<u8>> {
-        let uses = self.keyspace.uses();
+        let uses = self.keyspace.access_stats();
         for (looked, stored) in self.keyspace.iter_from(from).enumerate() {
             if looked == visits {
                 return Some(stored.key().to_vec());
             }
             if stored.exists_at(self.now()) {
-                see(stored, counted_bytes(stored), uses.of(hash(stored.key())));
+                see(stored, accounted_bytes(stored), uses.estimate(key_hash(stored.key())));
             }
         }
         None
@@ -165,34 +155,32 @@ impl State {
     }
 
     /// Returns the count of mutations applied.
-    pub fn applied(&self) -> Revision {
-        self.keyspace.applied()
+    pub fn revision(&self) -> Revision {
+        self.keyspace.revision()
     }
 
     /// Returns the slot map version that assigned the shard its slots. 0: none has yet.
-    pub fn epoch(&self) -> Epoch {
+    pub fn epoch(&self) -> MapEpoch {
         self.epoch
     }
 
     /// Returns the cluster's map. Outside the meta shard it has only namespaces.
-    pub fn meta(&self) -> &Arc<Meta> {
+    pub fn cluster_map(&self) -> &Arc<ClusterMap> {
         &self.meta
     }
 
-    /// Whether the shard owns `slot`.
-    pub fn owns(&self, slot: Slot) -> bool {
+    pub(crate) fn owns_slot(&self, slot: Slot) -> bool {
         let at = self.slots.partition_point(|range| *range.end() < slot);
         self.slots.get(at).is_some_and(|range| range.contains(&slot))
     }
 
     /// Returns the number of keys, including expired ones not yet removed.
-    pub fn keys(&self) -> u64 {
+    pub fn key_count(&self) -> u64 {
         self.keyspace.len() as u64
     }
 
-    /// Returns how many of them have a deadline.
-    pub fn expiring_keys(&self) -> u64 {
-        self.keyspace.expiring() as u64
+    pub fn expiring_key_count(&self) -> u64 {
+        self.keyspace.expiring_len() as u64
     }
 
     /// Returns the keys' accounted bytes, including keys not yet removed.
@@ -200,22 +188,20 @@ impl State {
         self.keyspace.bytes()
     }
 
-    /// Returns the bytes of keys with a deadline.
     pub fn expiring_bytes(&self) -> u64 {
         self.keyspace.expiring_bytes()
     }
 
     /// Returns by how much the shard may grow on a full node, because the cluster's `policy` can evict as much.
-    pub fn evictable_bytes(&self, policy: Policy) -> u64 {
+    pub fn evictable_bytes(&self, policy: EvictionPolicy) -> u64 {
         self.keyspace.evictable_bytes(policy)
     }
 
     /// Returns some of the keys that the cluster's `policy` may evict.
-    pub fn sample_evictable(&self, policy: Policy) -> Vec<&Stored> {
+    pub fn sample_evictable(&self, policy: EvictionPolicy) -> Vec<&StoredKey> {
         self.keyspace.sample_evictable(policy)
     }
 
-    /// Returns its namespaces.
     pub fn namespaces(&self) -> &ShardNamespaces {
         self.keyspace.namespaces()
     }
@@ -231,23 +217,22 @@ impl State {
         self.keyspace.next_deadline()
     }
 
-    /// Whether expired keys wait for their removal.
-    pub fn has_expired(&self) -> bool {
+    pub fn has_expired_keys(&self) -> bool {
         self.next_deadline().is_some_and(|deadline| deadline <= self.now())
     }
 
-    fn execute(&mut self, command: &Command, changes: &mut Changes) -> Reply {
+    fn apply_command(&mut self, command: &LogCommand, changes: &mut EntryChanges) -> CommandReply {
         let result = match command {
-            Command::Write(request) => self.write(request, changes),
-            Command::Own { slots, epoch } => self.own(slots, *epoch),
-            Command::Meta(command) => self.change_meta(command),
+            LogCommand::Write(request) => self.apply_write(request, changes),
+            LogCommand::OwnSlots { slots, epoch } => self.assign_slots(slots, *epoch),
+            LogCommand::Meta(command) => self.apply_meta_command(command),
         };
-        Reply { result, applied: self.applied(), log_time: self.now() }
+        CommandReply { result, applied: self.revision(), log_time: self.now() }
     }
 
-    fn write(&mut self, request: &WriteRequest, changes: &mut Changes) -> CommandResult {
+    fn apply_write(&mut self, request: &WriteRequest, changes: &mut EntryChanges) -> CommandResult {
         if let Some(options) = request.batch_options() {
-            self.keyspace.upgrade(options.release);
+            self.keyspace.upgrade_release(options.release);
         }
         if !self.owns_keys(request.keys()) {
             return CommandResult::WrongShard { epoch: self.epoch };
@@ -259,15 +244,14 @@ impl State {
     }
 
     fn check_owner(&self, slot: Slot) -> Result<(), NotOwner> {
-        if self.owns(slot) { Ok(()) } else { Err(NotOwner { epoch: self.epoch }) }
+        if self.owns_slot(slot) { Ok(()) } else { Err(NotOwner { epoch: self.epoch }) }
     }
 
-    /// Whether the shard owns the slots of all these keys.
     fn owns_keys<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>) -> bool {
-        keys.all(|key| self.owns(Slot::of_bytes(key)))
+        keys.all(|key| self.owns_slot(Slot::for_key_bytes(key)))
     }
 
-    fn own(&mut self, slots: &[RangeInclusive<Slot>], epoch: Epoch) -> CommandResult {
+    fn assign_slots(&mut self, slots: &[RangeInclusive<Slot>], epoch: MapEpoch) -> CommandResult {
         if self.epoch < epoch {
             self.epoch = epoch;
             self.slots = slots.into();
@@ -275,11 +259,11 @@ impl State {
         CommandResult::Owned { epoch: self.epoch }
     }
 
-    fn change_meta(&mut self, command: &MetaCommand) -> CommandResult {
+    fn apply_meta_command(&mut self, command: &MetaCommand) -> CommandResult {
         let changed = self.meta.is_changed_by(command);
         if changed {
             let now = self.now();
-            Arc::make_mut(&mut self.meta).change(command, now);
+            Arc::make_mut(&mut self.meta).apply(command, now);
             if let MetaCommand::Namespaces(namespaces) = command {
                 self.keyspace.set_namespaces(Arc::clone(namespaces));
             }

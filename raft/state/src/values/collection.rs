@@ -1,92 +1,67 @@
 //! The value types other than strings.
 //!
-//! Each type is one of two structures, or both: a [`Sequence`], and a [`super::map::Map`] over one. Clones share
+//! Each type is one of two structures, or both: a [`ItemSequence`], and a [`super::map::FieldMap`] over one. Clones share
 //! unchanged parts, so a view of a collection is free and a change costs only its own size.
 
 use steadfast_codec::types::{LogTime, Value};
-use steadfast_codec::{Decode, DecodeError, Encode, Sink, Source, layout};
+use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout};
 
-use super::map::Pair;
-use super::sequence::{Item, Sequence};
+use super::map::FieldPair;
+use super::sequence::{ItemRef, ItemSequence};
 use super::{bloom, stream};
 use crate::values::bloom::Bloom;
-use crate::values::hash::{END_MAX, Hash};
+use crate::values::hash::{FIELD_DEADLINE_MAX, Hash};
 use crate::values::list::List;
 use crate::values::set::Set;
 use crate::values::stream::Stream;
-use crate::values::zset::{Scored, SortedSet};
+use crate::values::zset::{ScoredMember, SortedSet};
 
 /// The accounted overhead of a collection and of each item: the sizes of the structures that hold them.
 const OVERHEAD_BYTES: u64 = 160;
 const ITEM_OVERHEAD_BYTES: u64 = 8;
 /// Flag in a type number: each item is preceded by its expiry.
-const WITH_ENDS: u8 = 1 << 7;
+const HAS_FIELD_TTLS: u8 = 1 << 7;
 
 /// The types of what a key holds. The numbers are in snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Kind {
-    /// Plain bytes.
+pub enum ValueType {
     String = 0,
-    /// Fields with values.
     Hash = 1,
-    /// Items in an order.
     List = 2,
-    /// Members.
     Set = 3,
-    /// Members with scores.
     SortedSet = 4,
-    /// Entries in the order of their ids, and groups that read them.
     Stream = 5,
-    /// A Bloom filter.
     Bloom = 6,
 }
 
 /// A value other than a string. Never empty while stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Collection {
-    /// Fields with values.
     Hash(Hash),
-    /// Items in an order.
     List(List),
-    /// Members.
     Set(Set),
-    /// Members with scores.
     SortedSet(SortedSet),
-    /// Entries in the order of their ids, and groups that read them.
     Stream(Stream),
-    /// A Bloom filter.
     Bloom(Bloom),
 }
 
-/// What a key holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Content {
-    /// Plain bytes.
+pub enum KeyContent {
     Value(Value),
-    /// Anything else.
     Collection(Collection),
 }
 
 /// A value as reported to a reader: a string's bytes, or else only its type.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Held {
-    /// Plain bytes.
+pub enum ValueOrType {
     Value(Value),
-    /// A collection of this type.
-    Collection(Kind),
+    Collection(ValueType),
 }
 
-impl Kind {
-    const ALL: [Self; 7] = [
-        Self::String,
-        Self::Hash,
-        Self::List,
-        Self::Set,
-        Self::SortedSet,
-        Self::Stream,
-        Self::Bloom,
-    ];
+impl ValueType {
+    const ALL: [Self; 7] =
+        [Self::String, Self::Hash, Self::List, Self::Set, Self::SortedSet, Self::Stream, Self::Bloom];
 
     /// Returns its name, as Redis has it.
     pub fn name(self) -> &'static str {
@@ -102,16 +77,15 @@ impl Kind {
     }
 
     /// Whether an export can have this item: those of streams and filters have a format.
-    pub fn accepts(self, item: &[u8]) -> bool {
+    pub fn accepts_item(self, item: &[u8]) -> bool {
         match self {
-            Self::Stream => stream::is_record(item),
-            Self::Bloom => bloom::is_record(item),
+            Self::Stream => stream::is_valid_record(item),
+            Self::Bloom => bloom::is_valid_record(item),
             Self::String | Self::Hash | Self::List | Self::Set | Self::SortedSet => true,
         }
     }
 
-    /// Finds it by its name.
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
 }
@@ -119,106 +93,99 @@ impl Kind {
 /// A value's stored form: its type, and whether hash fields carry expiry times. Without expiring fields, the format
 /// from before field expiry is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Form {
-    /// Its type.
-    pub kind: Kind,
-    with_ends: bool,
+pub struct ValueEncoding {
+    pub kind: ValueType,
+    has_field_ttls: bool,
 }
 
-impl Form {
+impl ValueEncoding {
     /// Returns the form of a type whose items do not expire, or are not written.
-    pub fn of(kind: Kind) -> Self {
-        Self { kind, with_ends: false }
+    pub fn without_field_ttls(kind: ValueType) -> Self {
+        Self { kind, has_field_ttls: false }
     }
 }
 
-layout!(enum Kind as u8, "type of a value", Self::ALL);
-layout!(enum Held, "value" { 1 => Value(value), 2 => Collection(kind) });
+layout!(enum ValueType as u8, "type of a value", Self::ALL);
+layout!(enum ValueOrType, "value" { 1 => Value(value), 2 => Collection(kind) });
 
-impl Encode for Form {
-    fn put(&self, out: &mut impl Sink) {
-        (self.kind as u8 | if self.with_ends { WITH_ENDS } else { 0 }).put(out);
+impl Encode for ValueEncoding {
+    fn put(&self, out: &mut impl ByteSink) {
+        (self.kind as u8 | if self.has_field_ttls { HAS_FIELD_TTLS } else { 0 }).put(out);
     }
 }
 
-impl Decode for Form {
-    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+impl Decode for ValueEncoding {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         let tag: u8 = input.read()?;
-        let kind = Kind::from_bytes(&[tag & !WITH_ENDS][..])?;
-        let with_ends = tag & WITH_ENDS != 0;
-        if with_ends && kind != Kind::Hash {
+        let kind = ValueType::from_bytes(&[tag & !HAS_FIELD_TTLS][..])?;
+        let has_field_ttls = tag & HAS_FIELD_TTLS != 0;
+        if has_field_ttls && kind != ValueType::Hash {
             return Err(DecodeError::UnknownTag { what: "type of a value", tag });
         }
-        Ok(Self { kind, with_ends })
+        Ok(Self { kind, has_field_ttls })
     }
 }
 
 impl Collection {
-    /// Returns an empty one. `None`: it would be plain bytes.
-    pub fn new(kind: Kind) -> Option<Self> {
+    /// Returns an empty collection; `None` for strings.
+    pub(crate) fn new(kind: ValueType) -> Option<Self> {
         Some(match kind {
-            Kind::String => return None,
-            Kind::Hash => Self::Hash(Hash::default()),
-            Kind::List => Self::List(List::default()),
-            Kind::Set => Self::Set(Set::default()),
-            Kind::SortedSet => Self::SortedSet(SortedSet::default()),
-            Kind::Stream => Self::Stream(Stream::default()),
-            Kind::Bloom => Self::Bloom(Bloom::default()),
+            ValueType::String => return None,
+            ValueType::Hash => Self::Hash(Hash::default()),
+            ValueType::List => Self::List(List::default()),
+            ValueType::Set => Self::Set(Set::default()),
+            ValueType::SortedSet => Self::SortedSet(SortedSet::default()),
+            ValueType::Stream => Self::Stream(Stream::default()),
+            ValueType::Bloom => Self::Bloom(Bloom::default()),
         })
     }
 
-    /// Returns its type.
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> ValueType {
         match self {
-            Self::Hash(_) => Kind::Hash,
-            Self::List(_) => Kind::List,
-            Self::Set(_) => Kind::Set,
-            Self::SortedSet(_) => Kind::SortedSet,
-            Self::Stream(_) => Kind::Stream,
-            Self::Bloom(_) => Kind::Bloom,
+            Self::Hash(_) => ValueType::Hash,
+            Self::List(_) => ValueType::List,
+            Self::Set(_) => ValueType::Set,
+            Self::SortedSet(_) => ValueType::SortedSet,
+            Self::Stream(_) => ValueType::Stream,
+            Self::Bloom(_) => ValueType::Bloom,
         }
     }
 
-    /// Returns how it is written.
-    pub fn form(&self) -> Form {
-        Form { kind: self.kind(), with_ends: self.first_end().is_some() }
+    pub fn encoding(&self) -> ValueEncoding {
+        ValueEncoding { kind: self.kind(), has_field_ttls: self.first_field_deadline().is_some() }
     }
 
-    /// Returns it as a hash, if it is one.
-    fn hash(&self) -> Option<&Hash> {
+    fn as_hash(&self) -> Option<&Hash> {
         if let Self::Hash(hash) = self { Some(hash) } else { None }
     }
 
-    /// Returns when one of its items expires, if it does.
-    pub fn end(&self, entry: Item<'_>) -> Option<LogTime> {
-        self.hash()?.end(Pair::of(entry).name.bytes())
+    pub fn item_deadline(&self, entry: ItemRef<'_>) -> Option<LogTime> {
+        self.as_hash()?.field_deadline(FieldPair::decode(entry).name.bytes())
     }
 
-    /// Returns when the first of its fields expires.
-    pub fn first_end(&self) -> Option<LogTime> {
-        self.hash()?.first_end()
+    pub fn first_field_deadline(&self) -> Option<LogTime> {
+        self.as_hash()?.first_deadline()
     }
 
     /// Returns when its last field expires, if all of them do.
-    pub fn last_end(&self) -> Option<LogTime> {
-        self.hash()?.last_end()
+    pub(crate) fn last_field_deadline(&self) -> Option<LogTime> {
+        self.as_hash()?.last_deadline()
     }
 
     /// Returns the most recent expiry of a field, if any has expired.
-    pub fn latest_ended(&self, now: LogTime) -> Option<LogTime> {
-        self.hash()?.latest_ended(now)
+    pub fn last_passed_deadline(&self, now: LogTime) -> Option<LogTime> {
+        self.as_hash()?.last_passed_deadline(now)
     }
 
-    /// Returns it without the fields that have expired.
-    pub fn without_ended(mut self, now: LogTime) -> Self {
+    pub(crate) fn without_expired(mut self, now: LogTime) -> Self {
         if let Self::Hash(hash) = &mut self {
-            hash.take_ended(now, usize::MAX);
+            hash.remove_expired(now, usize::MAX);
         }
         self
     }
 
     /// Returns its items in storage order: a sorted set's by score, and all records of a stream.
-    pub fn entries(&self) -> &Sequence {
+    pub fn entries(&self) -> &ItemSequence {
         match self {
             Self::Hash(hash) => hash.fields().entries(),
             Self::List(list) => list,
@@ -229,33 +196,30 @@ impl Collection {
         }
     }
 
-    /// Returns how many items it has.
     pub fn len(&self) -> usize {
         self.entries().len()
     }
 
-    /// Whether it has none.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// Returns its accounted size, which depends only on its items, so replicas agree.
-    pub fn counted_bytes(&self) -> u64 {
-        let counted =
-            |entries: &Sequence| entries.bytes() + ITEM_OVERHEAD_BYTES * entries.len() as u64;
+    pub fn accounted_bytes(&self) -> u64 {
+        let counted = |entries: &ItemSequence| entries.bytes() + ITEM_OVERHEAD_BYTES * entries.len() as u64;
         let by_name = |set: &SortedSet| counted(set.by_name().entries());
         let more = match self {
             Self::SortedSet(set) => by_name(set),
-            Self::Hash(hash) => hash
-                .ends()
-                .map_or(0, |ends| OVERHEAD_BYTES + by_name(ends) + counted(ends.by_score())),
+            Self::Hash(hash) => {
+                hash.deadlines().map_or(0, |ends| OVERHEAD_BYTES + by_name(ends) + counted(ends.by_score()))
+            }
             Self::List(_) | Self::Set(_) | Self::Stream(_) | Self::Bloom(_) => 0,
         };
         OVERHEAD_BYTES + more + counted(self.entries())
     }
 
-    /// Whether it has changed since this was last asked.
-    pub fn take_changed(&mut self) -> bool {
+    /// Returns and clears the changed flag.
+    pub(crate) fn take_changed(&mut self) -> bool {
         match self {
             Self::Hash(hash) => hash.take_changed(),
             Self::List(list) => list.take_changed(),
@@ -267,8 +231,8 @@ impl Collection {
     }
 
     /// Appends the item count and all items.
-    pub fn put(&self, out: &mut impl Sink) {
-        out.len32(self.len());
+    pub fn put(&self, out: &mut impl ByteSink) {
+        out.put_len32(self.len());
         self.entries().iter().for_each(|entry| self.put_item(out, entry));
     }
 
@@ -278,28 +242,28 @@ impl Collection {
     ///   hash  option end u64, if one of its fields has any | field | value
     ///   list  item       set  member       zset  score f64 | member       stream, filter  record
     /// ```
-    pub fn put_item(&self, out: &mut impl Sink, entry: Item<'_>) {
+    pub(crate) fn put_item(&self, out: &mut impl ByteSink, entry: ItemRef<'_>) {
         match self {
-            Self::List(_) | Self::Stream(_) | Self::Bloom(_) => out.bytes32(entry.bytes()),
+            Self::List(_) | Self::Stream(_) | Self::Bloom(_) => out.put_bytes32(entry.bytes()),
             Self::Hash(hash) => {
-                let Pair { name, value } = Pair::of(entry);
-                if hash.ends().is_some() {
-                    hash.end(name.bytes()).put(out);
+                let FieldPair { name, value } = FieldPair::decode(entry);
+                if hash.deadlines().is_some() {
+                    hash.field_deadline(name.bytes()).put(out);
                 }
-                out.bytes32(name.bytes());
-                out.bytes32(value.bytes());
+                out.put_bytes32(name.bytes());
+                out.put_bytes32(value.bytes());
             }
-            Self::Set(_) => out.bytes32(Pair::of(entry).name.bytes()),
+            Self::Set(_) => out.put_bytes32(FieldPair::decode(entry).name.bytes()),
             Self::SortedSet(_) => {
-                let Scored { member, score } = Scored::of(entry);
+                let ScoredMember { member, score } = ScoredMember::decode(entry);
                 score.to_bits().put(out);
-                out.bytes32(member.bytes());
+                out.put_bytes32(member.bytes());
             }
         }
     }
 
     /// Decodes what [`Collection::put`] appended.
-    pub fn get(form: Form, input: &mut impl Source) -> Result<Self, DecodeError> {
+    pub fn get(form: ValueEncoding, input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         let collection = Self::new(form.kind);
         let mut collection = collection.ok_or(DecodeError::OutOfBounds { what: "type" })?;
         for _ in 0..input.read::<u32>()? {
@@ -310,21 +274,21 @@ impl Collection {
 
     /// Takes an item off the front of `input`, as [`Collection::put_item`] appended it. Returns whether it sorts after
     /// all existing items, as it must.
-    pub fn get_item(&mut self, form: Form, input: &mut impl Source) -> Result<bool, DecodeError> {
+    pub(crate) fn get_item(&mut self, form: ValueEncoding, input: &mut impl ByteSource) -> Result<bool, DecodeError> {
         let behind = |at: usize, len: usize| at + 1 == len;
         Ok(match self {
             Self::Hash(hash) => {
-                let end = if form.with_ends { input.read::<Option<LogTime>>()? } else { None };
-                if end.is_some_and(|end| END_MAX < end) {
+                let end = if form.has_field_ttls { input.read::<Option<LogTime>>()? } else { None };
+                if end.is_some_and(|end| FIELD_DEADLINE_MAX < end) {
                     return Err(DecodeError::OutOfBounds { what: "end of a field" });
                 }
                 let (field, value) = (Value::get(input)?, Value::get(input)?);
-                hash.add(field.as_bytes(), value.as_bytes(), end)
-                    && behind(hash.fields().place(field.as_bytes()), hash.len())
+                hash.restore_field(field.as_bytes(), value.as_bytes(), end)
+                    && behind(hash.fields().index_of(field.as_bytes()), hash.len())
             }
             Self::Set(set) => {
                 let member = Value::get(input)?;
-                set.set(member.as_bytes(), &[]) && behind(set.place(member.as_bytes()), set.len())
+                set.set(member.as_bytes(), &[]) && behind(set.index_of(member.as_bytes()), set.len())
             }
             Self::List(list) => {
                 let item = Value::get(input)?;
@@ -338,27 +302,25 @@ impl Collection {
                     return Err(DecodeError::OutOfBounds { what: "score" });
                 }
                 set.set(member.as_bytes(), score).is_none()
-                    && behind(set.below(score, member.as_bytes()), set.len())
+                    && behind(set.count_before(score, member.as_bytes()), set.len())
             }
-            Self::Stream(stream) => stream.load(Value::get(input)?.as_bytes()),
-            Self::Bloom(filter) => filter.load(Value::get(input)?.as_bytes()),
+            Self::Stream(stream) => stream.load_record(Value::get(input)?.as_bytes()),
+            Self::Bloom(filter) => filter.load_record(Value::get(input)?.as_bytes()),
         })
     }
 }
 
-impl Content {
-    /// Returns it without the fields of a hash that have expired.
-    pub fn without_ended(self, now: LogTime) -> Self {
+impl KeyContent {
+    pub fn without_expired(self, now: LogTime) -> Self {
         match self {
             Self::Value(_) => self,
-            Self::Collection(it) => Self::Collection(it.without_ended(now)),
+            Self::Collection(it) => Self::Collection(it.without_expired(now)),
         }
     }
 
-    /// Returns its type.
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> ValueType {
         match self {
-            Self::Value(_) => Kind::String,
+            Self::Value(_) => ValueType::String,
             Self::Collection(collection) => collection.kind(),
         }
     }

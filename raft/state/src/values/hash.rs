@@ -5,101 +5,92 @@
 
 use steadfast_codec::types::LogTime;
 
-use super::map::Map;
-use super::sequence::Item;
+use super::map::FieldMap;
+use super::sequence::ItemRef;
 use crate::values::zset::SortedSet;
 
 /// The latest field deadline that Redis allows.
-pub const END_MAX: LogTime = LogTime((1 << 46) - 1);
+pub(crate) const FIELD_DEADLINE_MAX: LogTime = LogTime((1 << 46) - 1);
 
-/// Fields with their values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Hash {
-    pub(crate) fields: Map,
+    pub(crate) fields: FieldMap,
     /// Expiring fields, scored by deadline. `None` if there are none, so few hashes pay for it.
-    ends: Option<Box<SortedSet>>,
+    deadlines: Option<Box<SortedSet>>,
 }
 
 /// Reinterprets a time's bits as a float, which preserves the order.
-fn score(end: LogTime) -> f64 {
+fn deadline_to_score(end: LogTime) -> f64 {
     f64::from_bits(end.0)
 }
 
-fn time(score: f64) -> LogTime {
+fn score_to_deadline(score: f64) -> LogTime {
     LogTime(score.to_bits())
 }
 
 impl Hash {
     /// Returns the number of stored fields, including expired ones.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.fields.len()
     }
 
-    /// Whether none is stored.
     pub fn is_empty(&self) -> bool {
         self.fields.is_empty()
     }
 
-    /// Returns all that are stored.
-    pub fn fields(&self) -> &Map {
+    pub(crate) fn fields(&self) -> &FieldMap {
         &self.fields
     }
 
-    /// Returns the expiring fields, if there are any.
-    pub fn ends(&self) -> Option<&SortedSet> {
-        self.ends.as_deref()
+    pub(crate) fn deadlines(&self) -> Option<&SortedSet> {
+        self.deadlines.as_deref()
     }
 
-    /// Returns and clears the changed flag.
-    pub fn take_changed(&mut self) -> bool {
+    pub(crate) fn take_changed(&mut self) -> bool {
         self.fields.take_changed()
     }
 
-    /// Returns a field's deadline, if it has one.
-    pub fn end(&self, field: &[u8]) -> Option<LogTime> {
-        self.ends()?.score(field).map(time)
+    pub fn field_deadline(&self, field: &[u8]) -> Option<LogTime> {
+        self.deadlines()?.score(field).map(score_to_deadline)
     }
 
-    /// Returns the earliest field deadline.
-    pub fn first_end(&self) -> Option<LogTime> {
-        self.end_at(0)
+    pub(crate) fn first_deadline(&self) -> Option<LogTime> {
+        self.deadline_at_rank(0)
     }
 
     /// Returns the latest field deadline, if every field has one.
-    pub fn last_end(&self) -> Option<LogTime> {
-        let ends = self.ends().filter(|ends| ends.len() == self.len())?;
-        self.end_at(ends.len() - 1)
+    pub(crate) fn last_deadline(&self) -> Option<LogTime> {
+        let ends = self.deadlines().filter(|ends| ends.len() == self.len())?;
+        self.deadline_at_rank(ends.len() - 1)
     }
 
-    fn end_at(&self, rank: usize) -> Option<LogTime> {
-        self.ends()?.range(rank..rank + 1).next().map(|it| time(it.score))
+    fn deadline_at_rank(&self, rank: usize) -> Option<LogTime> {
+        self.deadlines()?.range(rank..rank + 1).next().map(|it| score_to_deadline(it.score))
     }
 
-    /// Returns the latest field deadline that has passed.
-    pub fn latest_ended(&self, now: LogTime) -> Option<LogTime> {
-        self.end_at(self.ended(now).checked_sub(1)?)
+    pub(crate) fn last_passed_deadline(&self, now: LogTime) -> Option<LogTime> {
+        self.deadline_at_rank(self.count_expired(now).checked_sub(1)?)
     }
 
-    /// Returns how many fields have expired.
-    pub fn ended(&self, now: LogTime) -> usize {
-        self.ends().map_or(0, |ends| ends.ranks_below(score(now.min(END_MAX)), true))
+    pub(crate) fn count_expired(&self, now: LogTime) -> usize {
+        self.deadlines().map_or(0, |ends| ends.count_below_score(deadline_to_score(now.min(FIELD_DEADLINE_MAX)), true))
     }
 
     /// Returns the value of an unexpired field.
-    pub fn get(&self, field: &[u8], now: LogTime) -> Option<Item<'_>> {
-        self.fields.get(field).filter(|_| self.end(field).is_none_or(|end| now < end))
+    pub(crate) fn get(&self, field: &[u8], now: LogTime) -> Option<ItemRef<'_>> {
+        self.fields.get(field).filter(|_| self.field_deadline(field).is_none_or(|end| now < end))
     }
 
     /// Sets a field without a TTL. Returns whether it is new.
-    pub fn set(&mut self, field: &[u8], value: &[u8], now: LogTime) -> bool {
-        let is_new = self.keep(field, value, now);
+    pub(crate) fn set(&mut self, field: &[u8], value: &[u8], now: LogTime) -> bool {
+        let is_new = self.set_keep_ttl(field, value, now);
         self.persist(field);
         is_new
     }
 
     /// Sets a field and keeps its TTL. Returns whether it is new.
-    pub fn keep(&mut self, field: &[u8], value: &[u8], now: LogTime) -> bool {
-        let has_ended = self.end(field).is_some_and(|end| end <= now);
+    pub(crate) fn set_keep_ttl(&mut self, field: &[u8], value: &[u8], now: LogTime) -> bool {
+        let has_ended = self.field_deadline(field).is_some_and(|end| end <= now);
         if has_ended {
             self.persist(field);
         }
@@ -107,35 +98,34 @@ impl Hash {
     }
 
     /// Adds a field as it was stored elsewhere. Returns whether it is new.
-    pub fn add(&mut self, field: &[u8], value: &[u8], end: Option<LogTime>) -> bool {
+    pub(crate) fn restore_field(&mut self, field: &[u8], value: &[u8], end: Option<LogTime>) -> bool {
         let is_new = self.fields.set(field, value);
         if let Some(end) = end {
-            self.set_end(field, end);
+            self.set_field_deadline(field, end);
         }
         is_new
     }
 
-    /// Sets the deadline of an existing field.
-    pub fn set_end(&mut self, field: &[u8], end: LogTime) {
-        self.ends.get_or_insert_default().set(field, score(end.min(END_MAX)));
-        self.fields.touch();
+    pub(crate) fn set_field_deadline(&mut self, field: &[u8], end: LogTime) {
+        self.deadlines.get_or_insert_default().set(field, deadline_to_score(end.min(FIELD_DEADLINE_MAX)));
+        self.fields.mark_changed();
     }
 
     /// Removes a field's TTL. Returns whether it had one.
-    pub fn persist(&mut self, field: &[u8]) -> bool {
-        let Some(ends) = &mut self.ends else { return false };
+    pub(crate) fn persist(&mut self, field: &[u8]) -> bool {
+        let Some(ends) = &mut self.deadlines else { return false };
         let had_end = ends.remove(field);
         if ends.is_empty() {
-            self.ends = None;
+            self.deadlines = None;
         }
         if had_end {
-            self.fields.touch();
+            self.fields.mark_changed();
         }
         had_end
     }
 
     /// Removes a field. Returns whether it existed.
-    pub fn remove(&mut self, field: &[u8], now: LogTime) -> bool {
+    pub(crate) fn remove(&mut self, field: &[u8], now: LogTime) -> bool {
         let was_there = self.get(field, now).is_some();
         self.persist(field);
         self.fields.remove(field);
@@ -143,15 +133,15 @@ impl Hash {
     }
 
     /// Removes up to `count_max` expired fields, in deadline order, and returns how many.
-    pub fn take_ended(&mut self, now: LogTime, count_max: usize) -> usize {
-        let count = self.ended(now).min(count_max);
-        let Some(ends) = self.ends.as_mut().filter(|_| 0 < count) else { return 0 };
+    pub(crate) fn remove_expired(&mut self, now: LogTime, count_max: usize) -> usize {
+        let count = self.count_expired(now).min(count_max);
+        let Some(ends) = self.deadlines.as_mut().filter(|_| 0 < count) else { return 0 };
         for ended in ends.range(0..count) {
             self.fields.remove(ended.member.bytes());
         }
         ends.remove_ranks(0..count);
         if ends.is_empty() {
-            self.ends = None;
+            self.deadlines = None;
         }
         count
     }

@@ -2,64 +2,59 @@
 
 use std::ops::{Deref, DerefMut, Range};
 
-use super::sequence::{Item, Sequence};
+use super::sequence::{ItemRef, ItemSequence};
 
-/// Items.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct List(Sequence);
+pub struct List(ItemSequence);
 
-/// An end of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
-    /// The front.
+pub enum ListEnd {
     Left,
-    /// The back.
     Right,
 }
 
 impl List {
-    /// Pushes an item at an end.
-    pub(crate) fn put(&mut self, end: End, item: &[u8]) {
+    pub(crate) fn push_at(&mut self, end: ListEnd, item: &[u8]) {
         match end {
-            End::Left => self.0.insert(0, item),
-            End::Right => self.0.push(item),
+            ListEnd::Left => self.0.insert(0, item),
+            ListEnd::Right => self.0.push(item),
         }
     }
 
     /// Returns the index range of up to `count` items at an end.
-    pub(crate) fn at_end(&self, end: End, count: usize) -> Range<usize> {
+    pub(crate) fn range_at_end(&self, end: ListEnd, count: usize) -> Range<usize> {
         let count = count.min(self.len());
         match end {
-            End::Left => 0..count,
-            End::Right => self.len() - count..self.len(),
+            ListEnd::Left => 0..count,
+            ListEnd::Right => self.len() - count..self.len(),
         }
     }
 
     /// Resolves a client's index; negative ones count from the back.
-    pub(crate) fn place(&self, at: i64) -> Option<usize> {
+    pub(crate) fn resolve_index(&self, at: i64) -> Option<usize> {
         let from_end = || self.len().checked_sub(usize::try_from(at.unsigned_abs()).ok()?);
         let place = if at < 0 { from_end() } else { usize::try_from(at).ok() };
         place.filter(|place| *place < self.len())
     }
 
     /// Returns all items with their indexes, forwards or in reverse.
-    pub(crate) fn from(&self, behind: bool) -> impl Iterator<Item = (usize, Item<'_>)> {
+    pub(crate) fn iter_indexed(&self, behind: bool) -> impl Iterator<Item = (usize, ItemRef<'_>)> {
         let (forwards, backwards) = if behind { (0, self.len()) } else { (self.len(), 0) };
         let forwards = self.range(0..forwards).enumerate();
-        forwards.chain(self.backwards().take(backwards))
+        forwards.chain(self.iter_rev().take(backwards))
     }
 }
 
 impl Deref for List {
-    type Target = Sequence;
+    type Target = ItemSequence;
 
-    fn deref(&self) -> &Sequence {
+    fn deref(&self) -> &ItemSequence {
         &self.0
     }
 }
 
 impl DerefMut for List {
-    fn deref_mut(&mut self) -> &mut Sequence {
+    fn deref_mut(&mut self) -> &mut ItemSequence {
         &mut self.0
     }
 }

@@ -13,98 +13,88 @@ use std::ops::Range;
 use bytes::BufMut;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::sequence::{Item, Iter, Sequence};
+use super::sequence::{ItemRef, ItemSequence, SequenceIter};
 
 /// Most names returned in name order: as many as Redis keeps in insertion order.
-pub const FEW: usize = 128;
+pub(crate) const ORDERED_NAMES_MAX: usize = 128;
 /// Hash bits in a cursor: as many as survive in clients that parse it as a float.
 const CURSOR_BITS: u32 = 52;
 const HASH_BYTES: usize = 8;
 /// Set in a length that takes four bytes.
 const IS_LONG: u32 = 1 << 31;
 
-/// A map from names to values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Map {
-    entries: Sequence,
+pub struct FieldMap {
+    entries: ItemSequence,
 }
 
-/// A name and its value.
 #[derive(Clone, Copy, Debug)]
-pub struct Pair<'a> {
-    /// The name.
-    pub name: Item<'a>,
-    /// Its value.
-    pub value: Item<'a>,
+pub struct FieldPair<'a> {
+    pub name: ItemRef<'a>,
+    pub value: ItemRef<'a>,
 }
 
-impl<'a> Pair<'a> {
-    /// Takes an entry apart.
-    pub fn of(entry: Item<'a>) -> Self {
-        let name = text_at(entry.bytes(), HASH_BYTES);
-        Self { value: entry.part(name.end..entry.len()), name: entry.part(name) }
+impl<'a> FieldPair<'a> {
+    pub fn decode(entry: ItemRef<'a>) -> Self {
+        let name = length_prefixed_range(entry.bytes(), HASH_BYTES);
+        Self { value: entry.slice(name.end..entry.len()), name: entry.slice(name) }
     }
 }
 
-impl Map {
-    /// Returns how many there are.
-    pub fn len(&self) -> usize {
+impl FieldMap {
+    pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether there are none.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
     /// Returns all entries in storage order.
-    pub fn entries(&self) -> &Sequence {
+    pub(crate) fn entries(&self) -> &ItemSequence {
         &self.entries
     }
 
-    /// Whether it has changed since this was last asked.
-    pub fn take_changed(&mut self) -> bool {
+    /// Returns and clears the changed flag.
+    pub(crate) fn take_changed(&mut self) -> bool {
         self.entries.take_changed()
     }
 
-    /// Marks it as changed.
-    pub fn touch(&mut self) {
-        self.entries.touch();
+    pub(crate) fn mark_changed(&mut self) {
+        self.entries.mark_changed();
     }
 
-    /// Returns a name's value.
-    pub fn get(&self, name: &[u8]) -> Option<Item<'_>> {
-        let place = place(name, 0);
-        let (_, entry) = self.entries.find(&place);
-        entry.map(|entry| entry.part(place.len()..entry.len()))
+    pub(crate) fn get(&self, name: &[u8]) -> Option<ItemRef<'_>> {
+        let place = entry_prefix(name, 0);
+        let (_, entry) = self.entries.search(&place);
+        entry.map(|entry| entry.slice(place.len()..entry.len()))
     }
 
-    /// Whether the name is there.
-    pub fn contains(&self, name: &[u8]) -> bool {
+    pub(crate) fn contains(&self, name: &[u8]) -> bool {
         self.get(name).is_some()
     }
 
     /// Sets a name's value. Returns whether the name is new.
-    pub fn set(&mut self, name: &[u8], value: &[u8]) -> bool {
-        let mut entry = place(name, value.len());
+    pub(crate) fn set(&mut self, name: &[u8], value: &[u8]) -> bool {
+        let mut entry = entry_prefix(name, value.len());
         let place = entry.len();
         entry.put_slice(value);
-        self.entries.settle(&entry, place)
+        self.entries.upsert_sorted(&entry, place)
     }
 
     /// Adds a name without a value, unless it exists. Returns whether it is new.
-    pub fn add(&mut self, name: &[u8]) -> bool {
-        let entry = place(name, 0);
-        let is_new = self.entries.find(&entry).1.is_none();
+    pub(crate) fn add(&mut self, name: &[u8]) -> bool {
+        let entry = entry_prefix(name, 0);
+        let is_new = self.entries.search(&entry).1.is_none();
         if is_new {
-            self.entries.add(&entry);
+            self.entries.insert_sorted(&entry);
         }
         is_new
     }
 
-    /// Takes a name out. Returns whether it was there.
-    pub fn remove(&mut self, name: &[u8]) -> bool {
-        let (at, entry) = self.entries.find(&place(name, 0));
+    /// Removes a name. Returns whether it existed.
+    pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
+        let (at, entry) = self.entries.search(&entry_prefix(name, 0));
         let was_there = entry.is_some();
         if was_there {
             self.entries.remove(at..at + 1);
@@ -112,74 +102,72 @@ impl Map {
         was_there
     }
 
-    /// Removes all entries for which `stays` is false, in one pass.
-    pub fn retain(&mut self, stays: impl Fn(Pair<'_>) -> bool) {
-        self.entries.retain(|entry| stays(Pair::of(entry)));
+    pub(crate) fn retain(&mut self, stays: impl Fn(FieldPair<'_>) -> bool) {
+        self.entries.retain(|entry| stays(FieldPair::decode(entry)));
     }
 
-    /// Removes the entry at this index.
-    pub fn take(&mut self, at: usize) {
+    pub(crate) fn remove_at(&mut self, at: usize) {
         self.entries.remove(at..at + 1);
     }
 
     /// Returns how many come before a name, in the order of hashes.
-    pub fn place(&self, name: &[u8]) -> usize {
-        self.entries.find(&place(name, 0)).0
+    pub(crate) fn index_of(&self, name: &[u8]) -> usize {
+        self.entries.search(&entry_prefix(name, 0)).0
     }
 
     /// Returns the entry at this index, in the order of hashes.
-    pub fn at(&self, at: usize) -> Option<Pair<'_>> {
-        self.entries.get(at).map(Pair::of)
+    pub(crate) fn get_at(&self, at: usize) -> Option<FieldPair<'_>> {
+        self.entries.get(at).map(FieldPair::decode)
     }
 
     /// Returns all: few in the order of their names, many in that of their hashes.
-    pub fn iter(&self) -> impl Iterator<Item = Pair<'_>> {
-        let (few, many) = if self.len() <= FEW { (self.len(), 0) } else { (0, self.len()) };
-        let mut few: Vec<_> = pairs(self.entries.range(0..few)).collect();
+    pub(crate) fn iter(&self) -> impl Iterator<Item = FieldPair<'_>> {
+        let (few, many) = if self.len() <= ORDERED_NAMES_MAX { (self.len(), 0) } else { (0, self.len()) };
+        let mut few: Vec<_> = decode_pairs(self.entries.range(0..few)).collect();
         few.sort_unstable_by_key(|pair| pair.name.bytes());
-        few.into_iter().chain(pairs(self.entries.range(0..many)))
+        few.into_iter().chain(decode_pairs(self.entries.range(0..many)))
     }
 
     /// Returns about `count` entries, or `bytes` bytes, and the next cursor: 0 is both the start and the end. An entry
     /// present throughout is returned exactly once, whatever changes between the calls.
-    pub fn scan(&self, cursor: u64, count: usize, bytes: usize) -> (Vec<Pair<'_>>, u64) {
+    pub(crate) fn scan(&self, cursor: u64, count: usize, bytes: usize) -> (Vec<FieldPair<'_>>, u64) {
         let from = cursor.min((1 << CURSOR_BITS) - 1) << (64 - CURSOR_BITS);
-        let (start, _) = self.entries.find(&from.to_be_bytes());
+        let (start, _) = self.entries.search(&from.to_be_bytes());
         // As in Redis, a small map is returned whole.
-        let count = if self.len() <= FEW { FEW } else { count };
+        let count = if self.len() <= ORDERED_NAMES_MAX { ORDERED_NAMES_MAX } else { count };
         let (mut page, mut room, mut last) = (Vec::new(), bytes, 0);
         for entry in self.entries.range(start..self.len()) {
-            let next = cursor_of(entry);
+            let next = entry_cursor(entry);
             let is_full = count <= page.len() || room < entry.len();
             if is_full && next != last && !page.is_empty() {
                 return (page, next);
             }
             (last, room) = (next, room.saturating_sub(entry.len()));
-            page.push(Pair::of(entry));
+            page.push(FieldPair::decode(entry));
         }
         (page, 0)
     }
 }
 
-fn pairs(entries: Iter<'_>) -> impl Iterator<Item = Pair<'_>> {
-    entries.map(Pair::of)
+fn decode_pairs(entries: SequenceIter<'_>) -> impl Iterator<Item = FieldPair<'_>> {
+    entries.map(FieldPair::decode)
 }
 
-fn cursor_of(entry: Item<'_>) -> u64 {
+fn entry_cursor(entry: ItemRef<'_>) -> u64 {
     let hash = entry.bytes().first_chunk();
     u64::from_be_bytes(*hash.expect("it was made with all its parts")) >> (64 - CURSOR_BITS)
 }
 
 /// Returns the prefix of a name's entry, with capacity for `more` bytes.
-fn place(name: &[u8], more: usize) -> Vec<u8> {
+fn entry_prefix(name: &[u8], more: usize) -> Vec<u8> {
     let mut place = Vec::with_capacity(HASH_BYTES + 4 + name.len() + more);
     place.put_u64(xxh3_64(name));
-    put_text(&mut place, name);
+    put_length_prefixed(&mut place, name);
     place
 }
 
 /// Appends bytes with a length prefix of one or four bytes.
-pub(crate) fn put_text(out: &mut Vec<u8>, text: &[u8]) {
+pub(crate) fn put_length_prefixed(out: &mut Vec<u8>, text: &[u8]) {
     match u8::try_from(text.len()) {
         Ok(short @ ..0x80) => out.put_u8(short),
         _ => out.put_u32(IS_LONG | u32::try_from(text.len()).expect("a text is bounded")),
@@ -188,7 +176,7 @@ pub(crate) fn put_text(out: &mut Vec<u8>, text: &[u8]) {
 }
 
 /// Returns the range of the bytes whose length prefix is at `at`.
-pub(crate) fn text_at(bytes: &[u8], at: usize) -> Range<usize> {
+pub(crate) fn length_prefixed_range(bytes: &[u8], at: usize) -> Range<usize> {
     let (start, len) = match bytes[at] {
         short @ ..0x80 => (at + 1, usize::from(short)),
         _ => {

@@ -18,7 +18,7 @@
 //!
 //! 1. All leaves are equally deep. None but the root is empty; a root that is a branch has two children at
 //!    least.
-//! 2. A leaf has at most [`LEAF_BYTES`], or one entry. A branch has at most [`WIDTH`] children.
+//! 2. A leaf has at most [`LEAF_BYTES`], or one entry. A branch has at most [`FANOUT`] children.
 //! 3. `len` of a child counts its entries, and `bytes` their bytes.
 //! 4. Where entries ascend, `from` of a child is at or below all in it and above those of the children before
 //!    it. The first child takes whatever lies below the second, so its `from` means nothing.
@@ -33,18 +33,17 @@ use bytes::Bytes;
 /// Bytes of a leaf past which it is split.
 pub(crate) const LEAF_BYTES: usize = 2 << 10;
 /// Most children of a branch.
-pub(crate) const WIDTH: usize = 64;
-/// Bytes of an entry's offset.
-const START_BYTES: usize = 4;
+pub(crate) const FANOUT: usize = 64;
+const OFFSET_BYTES: usize = 4;
 /// Longest piece of a leaf that is copied for a reply. A longer one is shared: it pins the leaf.
 const COPIED_BYTES_MAX: usize = 1 << 10;
 
 /// Entries read at once when iterating backwards.
-const STRETCH: usize = 128;
+const REVERSE_BATCH_LEN: usize = 128;
 
 /// Byte strings in insertion order or sorted order.
 #[derive(Clone, Default)]
-pub struct Sequence {
+pub struct ItemSequence {
     pub(crate) root: Node,
     len: usize,
     bytes: u64,
@@ -53,16 +52,16 @@ pub struct Sequence {
 
 /// How to locate an entry.
 #[derive(Clone, Copy, Debug)]
-enum Position<'a> {
+enum SequenceTarget<'a> {
     /// By index. One past the last means the end.
-    To(usize),
+    Index(usize),
     /// By prefix, in a sorted sequence.
-    Of(&'a [u8]),
+    Prefix(&'a [u8]),
 }
 
 #[derive(Clone)]
 pub(crate) enum Node {
-    Leaf(Leaf),
+    Leaf(SequenceLeaf),
     Branch(Arc<Vec<Child>>),
 }
 
@@ -76,59 +75,56 @@ pub(crate) struct Child {
 
 /// Entries in one allocation: their offsets, then their bytes. An empty leaf has no bytes.
 #[derive(Clone, Default)]
-pub(crate) struct Leaf(Arc<[u8]>);
+pub(crate) struct SequenceLeaf(Arc<[u8]>);
 
 /// An entry, or a part of one, borrowed in place.
 #[derive(Clone, Copy)]
-pub struct Item<'a> {
+pub struct ItemRef<'a> {
     leaf: &'a Arc<[u8]>,
     start: usize,
     end: usize,
 }
 
-impl Sequence {
-    /// Returns how many there are.
+impl ItemSequence {
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether there are none.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Returns the bytes of all together.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Whether it has changed since this was last asked.
-    pub fn take_changed(&mut self) -> bool {
+    /// Returns and clears the changed flag.
+    pub(crate) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.changed)
     }
 
     /// Marks it as changed, because associated data has changed.
-    pub fn touch(&mut self) {
+    pub(crate) fn mark_changed(&mut self) {
         self.changed = true;
     }
 
     /// Returns the entry at this index, from 0.
-    pub fn get(&self, at: usize) -> Option<Item<'_>> {
+    pub(crate) fn get(&self, at: usize) -> Option<ItemRef<'_>> {
         self.range(at..self.len).next()
     }
 
-    /// Returns how many entries lie below `place`, and the one that begins with it. For entries that ascend.
-    pub fn find(&self, place: &[u8]) -> (usize, Option<Item<'_>>) {
+    /// Returns the count of entries below `place`, and the one with that prefix. Requires sorted entries.
+    pub(crate) fn search(&self, place: &[u8]) -> (usize, Option<ItemRef<'_>>) {
         let (mut node, mut before) = (&self.root, 0);
         loop {
             match node {
                 Node::Branch(children) => {
-                    let (at, _) = child_at(children, Position::Of(place));
+                    let (at, _) = find_child(children, SequenceTarget::Prefix(place));
                     before += children[..at].iter().map(|child| child.len).sum::<usize>();
                     node = &children[at].node;
                 }
                 Node::Leaf(leaf) => {
-                    let at = leaf.place(Position::Of(place));
+                    let at = leaf.index_of(SequenceTarget::Prefix(place));
                     let there = (at < leaf.len()).then(|| leaf.item(at));
                     return (before + at, there.filter(|item| item.bytes().starts_with(place)));
                 }
@@ -136,79 +132,74 @@ impl Sequence {
         }
     }
 
-    /// Returns those in `range`, in order.
-    pub fn range(&self, range: Range<usize>) -> Iter<'_> {
+    pub fn range(&self, range: Range<usize>) -> SequenceIter<'_> {
         let end = range.end.min(self.len);
         let (mut path, mut node, mut at) = (Vec::new(), &self.root, range.start);
         let left = end.saturating_sub(at);
         if left == 0 {
-            return Iter { path, leaf: None, at: 0, left };
+            return SequenceIter { path, leaf: None, at: 0, left };
         }
         loop {
             match node {
                 Node::Branch(children) => {
-                    let (child, Position::To(rest)) = child_at(children, Position::To(at)) else {
+                    let (child, SequenceTarget::Index(rest)) = find_child(children, SequenceTarget::Index(at)) else {
                         unreachable!("a number leads to a number")
                     };
                     path.push(children[child + 1..].iter());
                     (node, at) = (&children[child].node, rest);
                 }
-                Node::Leaf(leaf) => return Iter { path, leaf: Some(leaf), at, left },
+                Node::Leaf(leaf) => return SequenceIter { path, leaf: Some(leaf), at, left },
             }
         }
     }
 
-    /// Returns all, in order.
-    pub fn iter(&self) -> Iter<'_> {
+    pub fn iter(&self) -> SequenceIter<'_> {
         self.range(0..self.len)
     }
 
     /// Returns all with their indexes, the last first.
-    pub fn backwards(&self) -> impl Iterator<Item = (usize, Item<'_>)> {
+    pub(crate) fn iter_rev(&self) -> impl Iterator<Item = (usize, ItemRef<'_>)> {
         // A stretch at a time: leaves are read forwards.
-        let stretches = (0..self.len.div_ceil(STRETCH)).rev();
+        let stretches = (0..self.len.div_ceil(REVERSE_BATCH_LEN)).rev();
         stretches.flat_map(|number| {
-            let start = number * STRETCH;
-            let items: Vec<_> = (start..).zip(self.range(start..start + STRETCH)).collect();
+            let start = number * REVERSE_BATCH_LEN;
+            let items: Vec<_> = (start..).zip(self.range(start..start + REVERSE_BATCH_LEN)).collect();
             items.into_iter().rev()
         })
     }
 
     /// Inserts an entry before this index, or at the end.
-    pub fn insert(&mut self, at: usize, entry: &[u8]) {
-        self.put(Position::To(at), None, entry);
+    pub(crate) fn insert(&mut self, at: usize, entry: &[u8]) {
+        self.insert_or_replace(SequenceTarget::Index(at), None, entry);
     }
 
-    /// Appends an entry.
     pub fn push(&mut self, entry: &[u8]) {
         self.insert(self.len, entry);
     }
 
-    /// Replaces an entry.
-    pub fn replace(&mut self, at: usize, entry: &[u8]) {
-        let before = self.get(at).map(Item::len);
-        self.put(Position::To(at), before, entry);
+    pub(crate) fn replace(&mut self, at: usize, entry: &[u8]) {
+        let before = self.get(at).map(ItemRef::len);
+        self.insert_or_replace(SequenceTarget::Index(at), before, entry);
     }
 
-    /// Inserts a new entry into a sorted sequence.
-    pub fn add(&mut self, entry: &[u8]) {
-        self.put(Position::Of(entry), None, entry);
+    pub(crate) fn insert_sorted(&mut self, entry: &[u8]) {
+        self.insert_or_replace(SequenceTarget::Prefix(entry), None, entry);
     }
 
     /// Inserts an entry into a sorted sequence, replacing the one with the same first `place` bytes, if any. Returns
     /// whether there was none. No such prefix may be a prefix of another.
-    pub fn settle(&mut self, entry: &[u8], place: usize) -> bool {
+    pub(crate) fn upsert_sorted(&mut self, entry: &[u8], place: usize) -> bool {
         let place = &entry[..place];
-        let before = self.find(place).1.map(Item::len);
-        self.put(Position::Of(place), before, entry);
+        let before = self.search(place).1.map(ItemRef::len);
+        self.insert_or_replace(SequenceTarget::Prefix(place), before, entry);
         before.is_none()
     }
 
     /// `before`: the length of the entry that it replaces.
-    fn put(&mut self, position: Position<'_>, before: Option<usize>, entry: &[u8]) {
-        let right = self.root.put(position, before, entry);
+    fn insert_or_replace(&mut self, position: SequenceTarget<'_>, before: Option<usize>, entry: &[u8]) {
+        let right = self.root.insert_or_replace(position, before, entry);
         if !right.is_empty() {
-            let left = Child::of(Arc::default(), std::mem::take(&mut self.root));
+            let left = Child::new(Arc::default(), std::mem::take(&mut self.root));
             self.root = Node::Branch(Arc::new(std::iter::once(left).chain(right).collect()));
         }
         self.len += usize::from(before.is_none());
@@ -217,7 +208,7 @@ impl Sequence {
     }
 
     /// Removes `range`. The cost is what remains of the leaves at its ends, whatever lies between.
-    pub fn remove(&mut self, range: Range<usize>) {
+    pub(crate) fn remove(&mut self, range: Range<usize>) {
         let range = range.start..range.end.min(self.len);
         if range.is_empty() {
             return;
@@ -228,21 +219,20 @@ impl Sequence {
             return;
         }
         self.len -= range.len();
-        self.bytes -= self.root.cut(range);
-        self.shorten();
+        self.bytes -= self.root.remove_range(range);
+        self.collapse_root();
     }
 
-    /// Removes all entries for which `stays` is false, in one pass.
-    pub fn retain(&mut self, stays: impl Fn(Item<'_>) -> bool) {
+    pub(crate) fn retain(&mut self, stays: impl Fn(ItemRef<'_>) -> bool) {
         self.root.retain(&stays);
         let (len, bytes) = self.root.totals();
         self.changed |= len != self.len;
         (self.len, self.bytes) = (len, bytes);
-        self.shorten();
+        self.collapse_root();
     }
 
     /// Restores invariant 1 at the root.
-    fn shorten(&mut self) {
+    fn collapse_root(&mut self) {
         while let Node::Branch(children) = &self.root
             && children.len() < 2
         {
@@ -255,29 +245,26 @@ impl Node {
     /// Returns the number of its entries, and their bytes.
     pub(crate) fn totals(&self) -> (usize, u64) {
         match self {
-            Self::Leaf(leaf) => (leaf.len(), (leaf.0.len() - START_BYTES * leaf.len()) as u64),
-            Self::Branch(children) => {
-                children.iter().fold((0, 0), |(len, bytes), it| (len + it.len, bytes + it.bytes))
-            }
+            Self::Leaf(leaf) => (leaf.len(), (leaf.0.len() - OFFSET_BYTES * leaf.len()) as u64),
+            Self::Branch(children) => children.iter().fold((0, 0), |(len, bytes), it| (len + it.len, bytes + it.bytes)),
         }
     }
 
     /// Inserts an entry, or replaces one that was `before` bytes long. Returns the nodes split off to the right.
-    fn put(&mut self, position: Position<'_>, before: Option<usize>, entry: &[u8]) -> Vec<Child> {
+    fn insert_or_replace(&mut self, position: SequenceTarget<'_>, before: Option<usize>, entry: &[u8]) -> Vec<Child> {
         let replaces = before.is_some();
         let children = match self {
             Self::Leaf(leaf) => {
-                let mut parts =
-                    leaf.with(leaf.place(position), replaces, entry).into_iter().flatten();
+                let mut parts = leaf.with_entry(leaf.index_of(position), replaces, entry).into_iter().flatten();
                 *leaf = parts.next().expect("there is an entry at least");
                 let mut last = leaf.clone();
-                return parts.map(|part| Child::after(&mut last, part, position)).collect();
+                return parts.map(|part| Child::after_split(&mut last, part, position)).collect();
             }
             Self::Branch(children) => Arc::make_mut(children),
         };
-        let (at, position) = child_at(children, position);
+        let (at, position) = find_child(children, position);
         let child = &mut children[at];
-        let right = child.node.put(position, before, entry);
+        let right = child.node.insert_or_replace(position, before, entry);
         if right.is_empty() {
             child.len += usize::from(!replaces);
             child.bytes = child.bytes + entry.len() as u64 - before.unwrap_or(0) as u64;
@@ -285,27 +272,27 @@ impl Node {
         }
         (child.len, child.bytes) = child.node.totals();
         // Where entries come in order the lower part stays full.
-        let middle = if at + 1 == children.len() { WIDTH } else { WIDTH / 2 };
+        let middle = if at + 1 == children.len() { FANOUT } else { FANOUT / 2 };
         children.splice(at + 1..at + 1, right);
-        if children.len() <= WIDTH {
+        if children.len() <= FANOUT {
             return Vec::new();
         }
         let upper = children.split_off(middle);
-        vec![Child::of(Arc::clone(&upper[0].from), Self::Branch(Arc::new(upper)))]
+        vec![Child::new(Arc::clone(&upper[0].from), Self::Branch(Arc::new(upper)))]
     }
 
-    /// Takes out some entries of several, and returns their bytes.
-    fn cut(&mut self, range: Range<usize>) -> u64 {
+    /// Removes some but not all entries, and returns their bytes.
+    fn remove_range(&mut self, range: Range<usize>) -> u64 {
         let children = match self {
             Self::Leaf(leaf) => {
                 let (before, after) = (0..range.start, range.end..leaf.len());
-                let bytes = leaf.span(range).len() as u64;
-                *leaf = Leaf::pack(&[Piece::Some(leaf, before), Piece::Some(leaf, after)]);
+                let bytes = leaf.byte_range(range).len() as u64;
+                *leaf = SequenceLeaf::pack(&[LeafPiece::Range(leaf, before), LeafPiece::Range(leaf, after)]);
                 return bytes;
             }
             Self::Branch(children) => Arc::make_mut(children),
         };
-        let (first, Position::To(mut from)) = child_at(children, Position::To(range.start)) else {
+        let (first, SequenceTarget::Index(mut from)) = find_child(children, SequenceTarget::Index(range.start)) else {
             unreachable!("a number leads to a number")
         };
         let (mut at, mut left, mut bytes) = (first, range.len(), 0);
@@ -318,25 +305,25 @@ impl Node {
                 bytes += children.remove(at).bytes;
             } else {
                 child.len -= gone.len();
-                let cut_bytes = child.node.cut(gone);
+                let cut_bytes = child.node.remove_range(gone);
                 child.bytes -= cut_bytes;
                 bytes += cut_bytes;
                 at += 1;
             }
         }
         // What was cut lies at two ends.
-        tidy(children, first + 1);
-        tidy(children, first);
+        merge_if_small(children, first + 1);
+        merge_if_small(children, first);
         bytes
     }
 
-    fn retain(&mut self, stays: &impl Fn(Item<'_>) -> bool) {
+    fn retain(&mut self, stays: &impl Fn(ItemRef<'_>) -> bool) {
         match self {
             Self::Leaf(leaf) => {
                 let kept = (0..leaf.len()).map(|at| leaf.item(at)).filter(|item| stays(*item));
-                let kept: Vec<_> = kept.map(|item| Piece::One(item.bytes())).collect();
+                let kept: Vec<_> = kept.map(|item| LeafPiece::One(item.bytes())).collect();
                 if kept.len() < leaf.len() {
-                    *leaf = Leaf::pack(&kept);
+                    *leaf = SequenceLeaf::pack(&kept);
                 }
             }
             Self::Branch(children) => {
@@ -346,16 +333,15 @@ impl Node {
                     (child.len, child.bytes) = child.node.totals();
                     0 < child.len
                 });
-                (0..children.len()).rev().for_each(|at| tidy(children, at));
+                (0..children.len()).rev().for_each(|at| merge_if_small(children, at));
             }
         }
     }
 
-    /// Whether two neighbours should be merged.
-    fn fits(&self, right: &Self) -> bool {
+    fn should_merge(&self, right: &Self) -> bool {
         match (self, right) {
             (Self::Leaf(a), Self::Leaf(b)) => a.0.len() + b.0.len() <= LEAF_BYTES / 2,
-            (Self::Branch(a), Self::Branch(b)) => a.len() + b.len() <= WIDTH / 2,
+            (Self::Branch(a), Self::Branch(b)) => a.len() + b.len() <= FANOUT / 2,
             (Self::Leaf(_), Self::Branch(_)) | (Self::Branch(_), Self::Leaf(_)) => {
                 unreachable!("neighbours are equally deep")
             }
@@ -365,7 +351,7 @@ impl Node {
     fn is_small(&self) -> bool {
         match self {
             Self::Leaf(leaf) => leaf.0.len() <= LEAF_BYTES / 4,
-            Self::Branch(children) => children.len() <= WIDTH / 4,
+            Self::Branch(children) => children.len() <= FANOUT / 4,
         }
     }
 
@@ -373,7 +359,7 @@ impl Node {
     fn append(&mut self, right: Child) {
         match (self, right.node) {
             (Self::Leaf(a), Self::Leaf(b)) => {
-                *a = Leaf::pack(&[Piece::Some(a, 0..a.len()), Piece::Some(&b, 0..b.len())]);
+                *a = SequenceLeaf::pack(&[LeafPiece::Range(a, 0..a.len()), LeafPiece::Range(&b, 0..b.len())]);
             }
             (Self::Branch(a), Self::Branch(b)) => {
                 let mut more = Arc::unwrap_or_clone(b);
@@ -389,16 +375,16 @@ impl Node {
 }
 
 impl Child {
-    fn of(from: Arc<[u8]>, node: Node) -> Self {
+    fn new(from: Arc<[u8]>, node: Node) -> Self {
         let (len, bytes) = node.totals();
         Self { from, len, bytes, node }
     }
 
-    /// Returns the child that follows `last`, and has its leaf be the last.
-    fn after(last: &mut Leaf, leaf: Leaf, position: Position<'_>) -> Self {
+    /// Returns the child for `leaf`, which follows `last`, and updates `last` to it.
+    fn after_split(last: &mut SequenceLeaf, leaf: SequenceLeaf, position: SequenceTarget<'_>) -> Self {
         let from = match position {
-            Position::To(_) => Arc::default(),
-            Position::Of(_) => {
+            SequenceTarget::Index(_) => Arc::default(),
+            SequenceTarget::Prefix(_) => {
                 // The shortest separator of the two, since it stays in memory.
                 let (below, first) = (last.item(last.len() - 1).bytes(), leaf.item(0).bytes());
                 let alike = below.iter().zip(first).take_while(|(a, b)| a == b).count();
@@ -406,42 +392,41 @@ impl Child {
             }
         };
         *last = leaf.clone();
-        Self::of(from, Node::Leaf(leaf))
+        Self::new(from, Node::Leaf(leaf))
     }
 }
 
 /// Returns the child that holds the target, and the target within it. The first child's `from` is ignored.
-fn child_at<'a>(children: &[Child], position: Position<'a>) -> (usize, Position<'a>) {
+fn find_child<'a>(children: &[Child], position: SequenceTarget<'a>) -> (usize, SequenceTarget<'a>) {
     match position {
-        Position::Of(place) => {
-            (children[1..].partition_point(|child| !is_below(place, &child.from)), position)
+        SequenceTarget::Prefix(place) => {
+            (children[1..].partition_point(|child| !bytes_less_than(place, &child.from)), position)
         }
-        Position::To(mut at) => {
+        SequenceTarget::Index(mut at) => {
             let last = children.len() - 1;
             for (number, child) in children[..last].iter().enumerate() {
                 if at < child.len {
-                    return (number, Position::To(at));
+                    return (number, SequenceTarget::Index(at));
                 }
                 at -= child.len;
             }
-            (last, Position::To(at))
+            (last, SequenceTarget::Index(at))
         }
     }
 }
 
 /// Returns `a < b`. Entries mostly begin with a hash or a score, so the first bytes decide without a call of `memcmp`.
-fn is_below(a: &[u8], b: &[u8]) -> bool {
+fn bytes_less_than(a: &[u8], b: &[u8]) -> bool {
     let differing = a.iter().zip(b).take(8).find(|(a, b)| a != b);
     differing.map_or_else(|| a < b, |(a, b)| a < b)
 }
 
-/// Joins a child that has become small with a neighbour.
-fn tidy(children: &mut Vec<Child>, at: usize) {
+fn merge_if_small(children: &mut Vec<Child>, at: usize) {
     if children.get(at).is_none_or(|child| !child.node.is_small()) {
         return;
     }
     let fits = |left: &usize| match &children[*left..] {
-        [left, right, ..] => left.node.fits(&right.node),
+        [left, right, ..] => left.node.should_merge(&right.node),
         _ => false,
     };
     if let Some(left) = [at.checked_sub(1), Some(at)].into_iter().flatten().find(fits) {
@@ -453,50 +438,47 @@ fn tidy(children: &mut Vec<Child>, at: usize) {
 }
 
 /// What a leaf is packed from.
-enum Piece<'a> {
-    /// An entry.
+enum LeafPiece<'a> {
     One(&'a [u8]),
     /// Some of the entries of another leaf.
-    Some(&'a Leaf, Range<usize>),
+    Range(&'a SequenceLeaf, Range<usize>),
 }
 
-impl Leaf {
+impl SequenceLeaf {
     pub(crate) fn len(&self) -> usize {
-        if self.0.is_empty() { 0 } else { self.start(0) / START_BYTES }
+        if self.0.is_empty() { 0 } else { self.entry_offset(0) / OFFSET_BYTES }
     }
 
-    /// Returns the bytes that it takes.
     #[cfg(test)]
     pub(crate) fn bytes(&self) -> usize {
         self.0.len()
     }
 
-    fn start(&self, at: usize) -> usize {
-        let bytes = self.0[START_BYTES * at..].first_chunk();
+    fn entry_offset(&self, at: usize) -> usize {
+        let bytes = self.0[OFFSET_BYTES * at..].first_chunk();
         u32::from_le_bytes(*bytes.expect("the leaf has this entry")) as usize
     }
 
-    /// Returns where some of its entries lie.
-    fn span(&self, entries: Range<usize>) -> Range<usize> {
-        let start = |at| if at == self.len() { self.0.len() } else { self.start(at) };
+    fn byte_range(&self, entries: Range<usize>) -> Range<usize> {
+        let start = |at| if at == self.len() { self.0.len() } else { self.entry_offset(at) };
         start(entries.start)..start(entries.end)
     }
 
-    fn item(&self, at: usize) -> Item<'_> {
-        let Range { start, end } = self.span(at..at + 1);
-        Item { leaf: &self.0, start, end }
+    fn item(&self, at: usize) -> ItemRef<'_> {
+        let Range { start, end } = self.byte_range(at..at + 1);
+        ItemRef { leaf: &self.0, start, end }
     }
 
     /// Returns the index of the target entry, or of the first after it.
-    fn place(&self, position: Position<'_>) -> usize {
+    fn index_of(&self, position: SequenceTarget<'_>) -> usize {
         let place = match position {
-            Position::To(at) => return at,
-            Position::Of(place) => place,
+            SequenceTarget::Index(at) => return at,
+            SequenceTarget::Prefix(place) => place,
         };
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = (low + high) / 2;
-            if is_below(self.item(middle).bytes(), place) {
+            if bytes_less_than(self.item(middle).bytes(), place) {
                 low = middle + 1;
             } else {
                 high = middle;
@@ -506,15 +488,15 @@ impl Leaf {
     }
 
     /// Returns its entries with one inserted or replaced: as one leaf, or as several if they are too large.
-    fn with(&self, at: usize, replaces: bool, entry: &[u8]) -> [Option<Self>; 3] {
-        let (count, is_full) = (self.len(), LEAF_BYTES < self.0.len() + START_BYTES + entry.len());
+    fn with_entry(&self, at: usize, replaces: bool, entry: &[u8]) -> [Option<Self>; 3] {
+        let (count, is_full) = (self.len(), LEAF_BYTES < self.0.len() + OFFSET_BYTES + entry.len());
         if is_full && !replaces && 0 < count && (at == 0 || at == count) {
             // With ascending or descending inserts, the existing leaf stays full.
-            let (this, new) = (Some(self.clone()), Some(Self::pack(&[Piece::One(entry)])));
+            let (this, new) = (Some(self.clone()), Some(Self::pack(&[LeafPiece::One(entry)])));
             return if at == 0 { [new, this, None] } else { [this, new, None] };
         }
         let (before, after) = (0..at, at + usize::from(replaces)..count);
-        let all = [Piece::Some(self, before), Piece::One(entry), Piece::Some(self, after)];
+        let all = [LeafPiece::Range(self, before), LeafPiece::One(entry), LeafPiece::Range(self, after)];
         let all = Self::pack(&all);
         let count = all.len();
         if all.0.len() <= LEAF_BYTES || count == 1 {
@@ -523,42 +505,40 @@ impl Leaf {
         let (first, second) = if LEAF_BYTES / 2 < entry.len() {
             (at, at + 1)
         } else {
-            let is_lower = |at: &usize| all.start(*at) < all.0.len() / 2;
+            let is_lower = |at: &usize| all.entry_offset(*at) < all.0.len() / 2;
             ((1..count - 1).take_while(is_lower).count() + 1, count)
         };
-        let part = |range: Range<usize>| {
-            (!range.is_empty()).then(|| Self::pack(&[Piece::Some(&all, range)]))
-        };
+        let part = |range: Range<usize>| (!range.is_empty()).then(|| Self::pack(&[LeafPiece::Range(&all, range)]));
         [part(0..first), part(first..second), part(second..count)]
     }
 
-    fn pack(pieces: &[Piece<'_>]) -> Self {
+    fn pack(pieces: &[LeafPiece<'_>]) -> Self {
         let (mut count, mut bytes) = (0, 0);
         for piece in pieces {
             let (entries, len) = match piece {
-                Piece::One(entry) => (1, entry.len()),
-                Piece::Some(leaf, range) => (range.len(), leaf.span(range.clone()).len()),
+                LeafPiece::One(entry) => (1, entry.len()),
+                LeafPiece::Range(leaf, range) => (range.len(), leaf.byte_range(range.clone()).len()),
             };
             (count, bytes) = (count + entries, bytes + len);
         }
-        let mut end = START_BYTES * count;
+        let mut end = OFFSET_BYTES * count;
         let mut packed: Arc<[u8]> = std::iter::repeat_n(0, end + bytes).collect();
         let all = Arc::get_mut(&mut packed).expect("nobody else has it yet");
         let mut number = 0;
         let mut begin = |all: &mut [u8], start: usize| {
             let start = u32::try_from(start).expect("an entry is bounded").to_le_bytes();
-            all[START_BYTES * number..][..START_BYTES].copy_from_slice(&start);
+            all[OFFSET_BYTES * number..][..OFFSET_BYTES].copy_from_slice(&start);
             number += 1;
         };
         for piece in pieces {
             let source = match piece {
-                Piece::One(entry) => {
+                LeafPiece::One(entry) => {
                     begin(all, end);
                     entry
                 }
-                Piece::Some(leaf, range) => {
-                    let span = leaf.span(range.clone());
-                    range.clone().for_each(|at| begin(all, end + leaf.start(at) - span.start));
+                LeafPiece::Range(leaf, range) => {
+                    let span = leaf.byte_range(range.clone());
+                    range.clone().for_each(|at| begin(all, end + leaf.entry_offset(at) - span.start));
                     &leaf.0[span]
                 }
             };
@@ -569,24 +549,20 @@ impl Leaf {
     }
 }
 
-impl<'a> Item<'a> {
-    /// Returns its bytes.
+impl<'a> ItemRef<'a> {
     pub fn bytes(self) -> &'a [u8] {
         &self.leaf[self.start..self.end]
     }
 
-    /// Returns their number.
     pub fn len(self) -> usize {
         self.end - self.start
     }
 
-    /// Whether it has none.
     pub fn is_empty(self) -> bool {
         self.len() == 0
     }
 
-    /// Returns a part of it.
-    pub fn part(self, part: Range<usize>) -> Self {
+    pub(crate) fn slice(self, part: Range<usize>) -> Self {
         let (start, end) = (self.start + part.start, self.start + part.end);
         assert!(start <= end && end <= self.end, "a part lies within");
         Self { start, end, ..self }
@@ -601,21 +577,20 @@ impl<'a> Item<'a> {
     }
 }
 
-/// Walks a sequence in order.
-pub struct Iter<'a> {
+pub struct SequenceIter<'a> {
     /// What is left of the branches above the leaf.
     path: Vec<slice::Iter<'a, Child>>,
-    leaf: Option<&'a Leaf>,
+    leaf: Option<&'a SequenceLeaf>,
     /// The next entry of the leaf.
     at: usize,
     /// How many are still to come.
     left: usize,
 }
 
-impl<'a> Iterator for Iter<'a> {
-    type Item = Item<'a>;
+impl<'a> Iterator for SequenceIter<'a> {
+    type Item = ItemRef<'a>;
 
-    fn next(&mut self) -> Option<Item<'a>> {
+    fn next(&mut self) -> Option<ItemRef<'a>> {
         self.left = self.left.checked_sub(1)?;
         loop {
             if let Some(leaf) = self.leaf.filter(|leaf| self.at < leaf.len()) {
@@ -636,35 +611,35 @@ impl<'a> Iterator for Iter<'a> {
     }
 }
 
-impl ExactSizeIterator for Iter<'_> {}
+impl ExactSizeIterator for SequenceIter<'_> {}
 
 impl Default for Node {
     fn default() -> Self {
-        Self::Leaf(Leaf::default())
+        Self::Leaf(SequenceLeaf::default())
     }
 }
 
-impl PartialEq for Sequence {
+impl PartialEq for ItemSequence {
     fn eq(&self, other: &Self) -> bool {
-        self.len == other.len && self.iter().map(Item::bytes).eq(other.iter().map(Item::bytes))
+        self.len == other.len && self.iter().map(ItemRef::bytes).eq(other.iter().map(ItemRef::bytes))
     }
 }
 
-impl Eq for Sequence {}
+impl Eq for ItemSequence {}
 
-impl fmt::Debug for Sequence {
+impl fmt::Debug for ItemSequence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.iter()).finish()
     }
 }
 
-impl fmt::Debug for Item<'_> {
+impl fmt::Debug for ItemRef<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.bytes().escape_ascii())
     }
 }
 
-impl fmt::Debug for Iter<'_> {
+impl fmt::Debug for SequenceIter<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Iter").field("left", &self.left).finish_non_exhaustive()
     }

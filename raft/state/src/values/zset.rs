@@ -11,22 +11,18 @@ use std::ops::Range;
 
 use bytes::BufMut;
 
-use super::map::Map;
-use super::sequence::{Item, Sequence};
+use super::map::FieldMap;
+use super::sequence::{ItemRef, ItemSequence};
 
-/// Members with their scores.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SortedSet {
-    pub(crate) scores: Map,
-    ranked: Sequence,
+    pub(crate) scores: FieldMap,
+    ranked: ItemSequence,
 }
 
-/// A member with its score.
 #[derive(Clone, Copy, Debug)]
-pub struct Scored<'a> {
-    /// The member.
-    pub member: Item<'a>,
-    /// Its score.
+pub struct ScoredMember<'a> {
+    pub member: ItemRef<'a>,
     pub score: f64,
 }
 
@@ -35,142 +31,132 @@ const SCORE_BYTES: usize = 8;
 /// How many members a pass over all of them handles in the time that one is looked up and changed.
 const PASS_ITEMS_PER_CHANGE: usize = 32;
 
-const SIGN: u64 = 1 << 63;
+const SIGN_BIT: u64 = 1 << 63;
 
-impl<'a> Scored<'a> {
-    /// Decodes an entry.
-    pub fn of(entry: Item<'a>) -> Self {
-        let score = score_of(entry.bytes());
-        Self { member: entry.part(SCORE_BYTES..entry.len()), score }
+impl<'a> ScoredMember<'a> {
+    pub fn decode(entry: ItemRef<'a>) -> Self {
+        let score = decode_score(entry.bytes());
+        Self { member: entry.slice(SCORE_BYTES..entry.len()), score }
     }
 }
 
 impl SortedSet {
-    /// Returns how many members there are.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.ranked.len()
     }
 
-    /// Whether there are none.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.ranked.is_empty()
     }
 
-    /// Returns the members by name.
-    pub fn by_name(&self) -> &Map {
+    pub(crate) fn by_name(&self) -> &FieldMap {
         &self.scores
     }
 
-    /// Returns the entries by score.
-    pub fn by_score(&self) -> &Sequence {
+    pub(crate) fn by_score(&self) -> &ItemSequence {
         &self.ranked
     }
 
-    /// Returns and clears the changed flag.
-    pub fn take_changed(&mut self) -> bool {
+    pub(crate) fn take_changed(&mut self) -> bool {
         self.scores.take_changed()
     }
 
-    /// Returns the score of a member.
-    pub fn score(&self, member: &[u8]) -> Option<f64> {
-        self.scores.get(member).map(|score| score_of(score.bytes()))
+    pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
+        self.scores.get(member).map(|score| decode_score(score.bytes()))
     }
 
     /// Sets a member's score, which must not be NaN. Returns the previous score, if any.
     pub fn set(&mut self, member: &[u8], score: f64) -> Option<f64> {
         let before = self.score(member);
-        let new = entry(score, member);
+        let new = encode_entry(score, member);
         if let Some(before) = before {
-            let old = entry(before, member);
+            let old = encode_entry(before, member);
             if old == new {
                 return Some(before);
             }
-            self.unrank(&old);
+            self.remove_from_score_index(&old);
         }
         self.scores.set(member, &new[..SCORE_BYTES]);
-        self.ranked.add(&new);
+        self.ranked.insert_sorted(&new);
         before
     }
 
-    /// Takes a member out. Returns whether it was there.
-    pub fn remove(&mut self, member: &[u8]) -> bool {
+    /// Removes a member. Returns whether it existed.
+    pub(crate) fn remove(&mut self, member: &[u8]) -> bool {
         let Some(score) = self.score(member) else { return false };
-        self.unrank(&entry(score, member));
+        self.remove_from_score_index(&encode_entry(score, member));
         self.scores.remove(member)
     }
 
-    /// Takes out the members with these ranks. In the index by score that costs the tree's height. In the index by name
-    /// they lie scattered, so it takes the cheapest of three ways.
-    pub fn remove_ranks(&mut self, ranks: Range<usize>) {
+    /// Removes the members with these ranks. In the score index that costs the tree's height. In the name index they
+    /// are scattered, so it picks the cheapest of three methods.
+    pub(crate) fn remove_ranks(&mut self, ranks: Range<usize>) {
         let (removed, few) = (ranks.len(), self.len() / PASS_ITEMS_PER_CHANGE);
         if removed <= few.max(1) {
             for entry in self.ranked.range(ranks.clone()) {
                 self.scores.remove(&entry.bytes()[SCORE_BYTES..]);
             }
         } else if self.len() - removed <= few {
-            self.scores = Map::default();
-            self.scores.touch();
-            let kept =
-                self.ranked.range(0..ranks.start).chain(self.ranked.range(ranks.end..self.len()));
+            self.scores = FieldMap::default();
+            self.scores.mark_changed();
+            let kept = self.ranked.range(0..ranks.start).chain(self.ranked.range(ranks.end..self.len()));
             for entry in kept {
                 let (score, member) = entry.bytes().split_at(SCORE_BYTES);
                 self.scores.set(member, score);
             }
         } else {
-            let [first, last] = [ranks.start, ranks.end - 1].map(|rank| {
-                self.ranked.get(rank).expect("the ranks exist").bytes().split_at(SCORE_BYTES)
-            });
+            let [first, last] = [ranks.start, ranks.end - 1]
+                .map(|rank| self.ranked.get(rank).expect("the ranks exist").bytes().split_at(SCORE_BYTES));
             self.scores.retain(|it| !(first..=last).contains(&(it.value.bytes(), it.name.bytes())));
         }
         self.ranked.remove(ranks);
     }
 
     /// Returns how many members come before one.
-    pub fn rank(&self, member: &[u8]) -> Option<usize> {
+    pub(crate) fn rank(&self, member: &[u8]) -> Option<usize> {
         let score = self.score(member)?;
-        Some(self.ranked.find(&entry(score, member)).0)
+        Some(self.ranked.search(&encode_entry(score, member)).0)
     }
 
     /// Returns the members with these ranks, in order.
-    pub fn range(&self, ranks: Range<usize>) -> impl ExactSizeIterator<Item = Scored<'_>> {
-        self.ranked.range(ranks).map(Scored::of)
+    pub(crate) fn range(&self, ranks: Range<usize>) -> impl ExactSizeIterator<Item = ScoredMember<'_>> {
+        self.ranked.range(ranks).map(ScoredMember::decode)
     }
 
     /// Returns how many members have a lower score, or that one, too.
-    pub fn ranks_below(&self, score: f64, or_equal: bool) -> usize {
-        let place = ordered(score) + u64::from(or_equal);
-        self.ranked.find(&place.to_be_bytes()).0
+    pub(crate) fn count_below_score(&self, score: f64, or_equal: bool) -> usize {
+        let place = score_to_ordered_bits(score) + u64::from(or_equal);
+        self.ranked.search(&place.to_be_bytes()).0
     }
 
     /// Returns how many members have a lower score, or the same one and sort first.
-    pub fn below(&self, score: f64, member: &[u8]) -> usize {
-        self.ranked.find(&entry(score, member)).0
+    pub(crate) fn count_before(&self, score: f64, member: &[u8]) -> usize {
+        self.ranked.search(&encode_entry(score, member)).0
     }
 
-    fn unrank(&mut self, entry: &[u8]) {
-        let (at, _) = self.ranked.find(entry);
+    fn remove_from_score_index(&mut self, entry: &[u8]) {
+        let (at, _) = self.ranked.search(entry);
         self.ranked.remove(at..at + 1);
     }
 }
 
 /// Returns a member's entry in the index by score.
-pub(crate) fn entry(score: f64, member: &[u8]) -> Vec<u8> {
+pub(crate) fn encode_entry(score: f64, member: &[u8]) -> Vec<u8> {
     let mut entry = Vec::with_capacity(SCORE_BYTES + member.len());
-    entry.put_u64(ordered(score));
+    entry.put_u64(score_to_ordered_bits(score));
     entry.put_slice(member);
     entry
 }
 
 /// Maps a score to an integer of the same order. No score maps to the maximum integer.
-fn ordered(score: f64) -> u64 {
+fn score_to_ordered_bits(score: f64) -> u64 {
     assert!(!score.is_nan(), "a score is a number");
     // Normalizes negative zero.
     let bits = (score + 0.0).to_bits();
-    if bits & SIGN == 0 { bits | SIGN } else { !bits }
+    if bits & SIGN_BIT == 0 { bits | SIGN_BIT } else { !bits }
 }
 
-/// Decodes a stored score.
-pub fn score_of(entry: &[u8]) -> f64 {
+pub(crate) fn decode_score(entry: &[u8]) -> f64 {
     let bits = u64::from_be_bytes(*entry.first_chunk().expect("it was made with its score"));
-    f64::from_bits(if bits & SIGN == 0 { !bits } else { bits & !SIGN })
+    f64::from_bits(if bits & SIGN_BIT == 0 { !bits } else { bits & !SIGN_BIT })
 }

@@ -4,58 +4,57 @@ use bytes::Bytes;
 use steadfast_codec::DecodeError;
 use steadfast_codec::limits::{CHUNK_BYTES, VALUE_BYTES_MAX};
 use steadfast_codec::types::{
-    ClusterId, Epoch, GroupId, LogTime, NodeId, OperationId, ReplicaId, Revision, ShardId, TtlMs,
-    Value,
+    ClusterId, GroupId, LogTime, MapEpoch, NodeId, OperationId, ReplicaId, Revision, ShardId, TtlMs, Value,
 };
-use steadfast_state::commands::Operation;
-use steadfast_state::entry::call::Call;
-use steadfast_state::entry::eviction::{Eviction, Policy};
-use steadfast_state::entry::membership::{Addresses, Decision, Request};
-use steadfast_state::entry::meta::{Bootstrap, MetaCommand, Phase, ShardRecord};
+use steadfast_state::commands::CommandSpec;
+use steadfast_state::entry::call::RedisCall;
+use steadfast_state::entry::eviction::{EvictionDirective, EvictionPolicy};
+use steadfast_state::entry::membership::{MapDecision, MembershipRequest, NodeAddresses};
+use steadfast_state::entry::meta::{GroupPhase, InitialClusterMap, MetaCommand, ShardRecord};
 use steadfast_state::entry::request::{BatchOptions, KeyCommand, WriteRequest};
-use steadfast_state::entry::{Command, Entry};
+use steadfast_state::entry::{CommandEntry, LogCommand};
+use steadfast_state::keyspace::access_stats::{AccessStats, key_hash};
 use steadfast_state::keyspace::sketch::PAGE_BYTES;
-use steadfast_state::keyspace::uses::{Uses, hash};
-use steadfast_state::machine::State;
-use steadfast_state::machine::content::{LoadError, Loader};
+use steadfast_state::machine::ShardStateMachine;
+use steadfast_state::machine::content::{StateLoadError, StateLoader};
 
-use crate::codec::{key, slots, unhex, value};
+use crate::codec::{slot_ranges, test_key, test_value, unhex};
 
-fn entry(stamp: u64, commands: Vec<Command>) -> Entry {
-    Entry { stamp: LogTime(stamp), expired_max: 0, eviction: None, commands }
+fn log_entry(stamp: u64, commands: Vec<LogCommand>) -> CommandEntry {
+    CommandEntry { stamp: LogTime(stamp), expired_max: 0, eviction: None, commands }
 }
 
-fn own(ranges: &[(u16, u16)]) -> Command {
-    Command::Own { slots: slots(ranges), epoch: Epoch(3) }
+fn own_slots_command(ranges: &[(u16, u16)]) -> LogCommand {
+    LogCommand::OwnSlots { slots: slot_ranges(ranges), epoch: MapEpoch(3) }
 }
 
-fn put(name: &str, value: Value, ttl: Option<u64>) -> Command {
-    Command::Write(KeyCommand::Put { key: key(name), value, ttl: ttl.map(TtlMs) }.into())
+fn put_command(name: &str, value: Value, ttl: Option<u64>) -> LogCommand {
+    LogCommand::Write(KeyCommand::Put { key: test_key(name), value, ttl: ttl.map(TtlMs) }.into())
 }
 
-fn stream(state: &State) -> Vec<u8> {
-    state.chunks().flatten().collect()
+fn snapshot_bytes(state: &ShardStateMachine) -> Vec<u8> {
+    state.snapshot_chunks().flatten().collect()
 }
 
-fn load(bytes: &[u8]) -> Result<State, LoadError> {
-    let mut loader = Loader::default();
+fn load_state(bytes: &[u8]) -> Result<ShardStateMachine, StateLoadError> {
+    let mut loader = StateLoader::default();
     loader.feed(bytes)?;
     loader.finish()
 }
 
 /// Two keys, one of them expired and not yet removed.
-fn small() -> State {
-    let mut state = State::default();
-    state.apply(&entry(
+fn small_state() -> ShardStateMachine {
+    let mut state = ShardStateMachine::default();
+    state.apply(&log_entry(
         16,
         vec![
-            own(&[(0, 16383)]),
-            put("b", value("2"), Some(1)),
-            put("ab", value(""), None),
-            put("ab", value("xyz"), None),
+            own_slots_command(&[(0, 16383)]),
+            put_command("b", test_value("2"), Some(1)),
+            put_command("ab", test_value(""), None),
+            put_command("ab", test_value("xyz"), None),
         ],
     ));
-    state.apply(&entry(32, vec![]));
+    state.apply(&log_entry(32, vec![]));
     state
 }
 
@@ -68,37 +67,36 @@ const SMALL_AB: &str = "0000000000000003 00 0002 6162 00000003 78797a";
 const SMALL_B: &str = "0000000000000001 01 0000000000000011 0001 62 00000001 32";
 
 /// The golden stream with other parts.
-fn small_with(keys: &str, parts: &[&str]) -> Bytes {
+fn small_snapshot_with(keys: &str, parts: &[&str]) -> Bytes {
     unhex(&format!("03 {SMALL_NUMBERS} {NO_MAP} {NO_CHANGES} {keys} {}", parts.concat()))
 }
 
-/// A shard that keeps the cluster's map.
-fn with_map() -> State {
-    let group = GroupId::first(ShardId(0));
-    let addresses = Addresses { peer: "a".into(), http: "b".into() };
+fn state_with_cluster_map() -> ShardStateMachine {
+    let group = GroupId::first_attempt(ShardId(0));
+    let addresses = NodeAddresses { peer: "a".into(), http: "b".into() };
     let replicas = vec![ReplicaId::new(NodeId(1), 1)];
-    let phase = Phase::Creating;
-    let shards = vec![ShardRecord { group, phase, replicas, slots: vec![], epoch: Epoch(1) }];
+    let phase = GroupPhase::Creating;
+    let shards = vec![ShardRecord { group, phase, replicas, slots: vec![], epoch: MapEpoch(1) }];
     let nodes = vec![(NodeId(1), addresses)];
-    let first = MetaCommand::Bootstrap(Bootstrap { cluster: ClusterId(7), nodes, shards });
-    let active = MetaCommand::Activate { group, epoch: Epoch(1) };
-    let mut state = State::default();
-    state.apply(&entry(16, vec![Command::Meta(first), Command::Meta(active)]));
+    let first = MetaCommand::Bootstrap(InitialClusterMap { cluster: ClusterId(7), nodes, shards });
+    let active = MetaCommand::Activate { group, epoch: MapEpoch(1) };
+    let mut state = ShardStateMachine::default();
+    state.apply(&log_entry(16, vec![LogCommand::Meta(first), LogCommand::Meta(active)]));
     state
 }
 
 #[test]
-fn content_v1_is_still_read() {
+fn snapshot_v1_is_still_read() {
     let keys = "0000000000000002";
     let golden = unhex(&format!("01 {SMALL_NUMBERS} {keys} {SMALL_AB} {SMALL_B}"));
-    assert_eq!(load(&golden), Ok(small()));
+    assert_eq!(load_state(&golden), Ok(small_state()));
 }
 
 #[test]
-fn content_v2_is_still_read() {
+fn snapshot_v2_is_still_read() {
     let keys = "0000000000000002";
     let golden = unhex(&format!("02 {SMALL_NUMBERS} {NO_MAP} {keys} {SMALL_AB} {SMALL_B}"));
-    assert_eq!(load(&golden), Ok(small()));
+    assert_eq!(load_state(&golden), Ok(small_state()));
     let golden = unhex(
         "02 0000000000000010 0000000000000000 0000000000000000 0000
          0000000000000002 00000000000000000000000000000007
@@ -106,32 +104,32 @@ fn content_v2_is_still_read() {
          0001 0000000000000001 01 0000000000000001 0001 0000000100000001 0000
          0000000000000000",
     );
-    assert_eq!(load(&golden), Ok(with_map()));
+    assert_eq!(load_state(&golden), Ok(state_with_cluster_map()));
 }
 
 #[test]
-fn content_v3() {
-    let golden = small_with("0000000000000002", &[SMALL_AB, SMALL_B]);
-    assert_eq!(stream(&small()), golden);
-    assert_eq!(load(&golden), Ok(small()));
-    assert_eq!(small().hash(), 0xa486_0c24_5499_8c96_a061_7d95_6909_b5d0);
+fn snapshot_v3_matches_golden_bytes() {
+    let golden = small_snapshot_with("0000000000000002", &[SMALL_AB, SMALL_B]);
+    assert_eq!(snapshot_bytes(&small_state()), golden);
+    assert_eq!(load_state(&golden), Ok(small_state()));
+    assert_eq!(small_state().content_hash(), 0xa486_0c24_5499_8c96_a061_7d95_6909_b5d0);
 }
 
 #[test]
-fn content_v3_with_a_map() {
-    let mut state = with_map();
-    let decide = |at: u64, decision: Decision| {
-        let (at, decision) = (Epoch(at), Box::new(decision));
-        entry(17, vec![Command::Meta(MetaCommand::Decide { at, decision })])
+fn snapshot_v3_with_a_cluster_map_matches_golden_bytes() {
+    let mut state = state_with_cluster_map();
+    let decide = |at: u64, decision: MapDecision| {
+        let (at, decision) = (MapEpoch(at), Box::new(decision));
+        log_entry(17, vec![LogCommand::Meta(MetaCommand::Decide { at, decision })])
     };
-    let addresses = Addresses { peer: "c".into(), http: String::new() };
-    let request = Request::Add { addresses, zone: "z".into() };
-    state.apply(&decide(2, Decision::Begin { request, by: "me".into(), history_max: 4 }));
-    state.apply(&entry(17, vec![Command::Meta(MetaCommand::Joined { node: NodeId(2) })]));
+    let addresses = NodeAddresses { peer: "c".into(), http: String::new() };
+    let request = MembershipRequest::Add { addresses, zone: "z".into() };
+    state.apply(&decide(2, MapDecision::Begin { request, requested_by: "me".into(), history_max: 4 }));
+    state.apply(&log_entry(17, vec![LogCommand::Meta(MetaCommand::Joined { node: NodeId(2) })]));
     let nodes = vec![NodeId(2), NodeId(1)];
-    state.apply(&decide(4, Decision::Place { shard: ShardId(0), nodes }));
+    state.apply(&decide(4, MapDecision::Place { shard: ShardId(0), nodes }));
     let operation = OperationId(3);
-    state.apply(&decide(5, Decision::End { operation, failed: Some("no".into()) }));
+    state.apply(&decide(5, MapDecision::End { operation, failed: Some("no".into()) }));
     let golden = unhex(
         "03 0000000000000011 0000000000000000 0000000000000000 0000
          0000000000000006 00000000000000000000000000000007
@@ -143,36 +141,34 @@ fn content_v3_with_a_map() {
          01 0000000000000011 01 0002 6e6f 01 0001 63 0000 0001 7a
          0000000000000000",
     );
-    assert_eq!(stream(&state), golden);
-    assert_eq!(load(&golden), Ok(state));
+    assert_eq!(snapshot_bytes(&state), golden);
+    assert_eq!(load_state(&golden), Ok(state));
 }
 
-/// A key of each type.
-fn collections() -> State {
-    after(&["HSET h f v", "RPUSH l a bc", "SADD s m", "ZADD z 1.5 m"])
+fn state_with_each_type() -> ShardStateMachine {
+    state_after(&["HSET h f v", "RPUSH l a bc", "SADD s m", "ZADD z 1.5 m"])
 }
 
-/// Returns the state after these commands.
-fn after(commands: &[&str]) -> State {
+fn state_after(commands: &[&str]) -> ShardStateMachine {
     let call = |command: &&str| {
-        let mut words = command.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes()));
+        let mut words = command.split(' ').map(|arg| Bytes::copy_from_slice(arg.as_bytes()));
         let name = words.next().expect("a name");
-        let (operation, _) = Operation::named(&name).expect("it is listed");
-        Call { operation, words: words.collect() }
+        let (operation, _) = CommandSpec::by_name(&name).expect("it is listed");
+        RedisCall { operation, args: words.collect() }
     };
     let calls: Vec<_> = commands.iter().map(call).collect();
-    let run = Command::Write(WriteRequest::batch(
+    let run = LogCommand::Write(WriteRequest::batch(
         Vec::new(),
         calls,
         BatchOptions { output_bytes_max: 99, ..Default::default() },
     ));
-    let mut state = State::default();
-    state.apply(&entry(16, vec![own(&[(0, 16383)]), run]));
+    let mut state = ShardStateMachine::default();
+    state.apply(&log_entry(16, vec![own_slots_command(&[(0, 16383)]), run]));
     state
 }
 
 /// Version 4, with a map of no cluster. These bytes will be on users' disks.
-fn collections_with(keys: &str, parts: &[&str]) -> Bytes {
+fn v4_snapshot_with(keys: &str, parts: &[&str]) -> Bytes {
     let numbers = "0000000000000010 0000000000000004 0000000000000003 0001 0000 3fff";
     let release = "0000 0001";
     unhex(&format!("04 {numbers} {NO_MAP} {NO_CHANGES} {release} {keys} {}", parts.concat()))
@@ -181,39 +177,37 @@ fn collections_with(keys: &str, parts: &[&str]) -> Bytes {
 const HASH: &str = "0000000000000001 00 0001 68 01 0000000000000001 00000001 66 00000001 76";
 
 #[test]
-fn content_v4_has_collections() {
+fn snapshot_v4_has_collections() {
     let list = "0000000000000002 00 0001 6c 02 0000000000000002 00000001 61 00000002 6263";
     let set = "0000000000000003 00 0001 73 03 0000000000000001 00000001 6d";
     let zset = "0000000000000004 00 0001 7a 04 0000000000000001 3ff8000000000000 00000001 6d";
-    let golden = collections_with("0000000000000004", &[HASH, list, set, zset]);
-    assert_eq!(stream(&collections()), golden);
-    assert_eq!(load(&golden), Ok(collections()));
+    let golden = v4_snapshot_with("0000000000000004", &[HASH, list, set, zset]);
+    assert_eq!(snapshot_bytes(&state_with_each_type()), golden);
+    assert_eq!(load_state(&golden), Ok(state_with_each_type()));
 }
 
 /// Fields without expiry are written as before: see [`HASH`].
 #[test]
-fn content_has_the_ends_of_fields() {
-    let state = after(&["HSET h f 1", "HSET h f 2", "HSET h f v", "HPEXPIREAT h 48 FIELDS 1 f"]);
+fn snapshot_has_hash_field_deadlines() {
+    let state = state_after(&["HSET h f 1", "HSET h f 2", "HSET h f v", "HPEXPIREAT h 48 FIELDS 1 f"]);
     let head = "0000000000000004 00 0001 68 81 0000000000000001";
     let (end, field) = ("01 0000000000000030", "00000001 66 00000001 76");
-    let golden = collections_with("0000000000000001", &[head, end, field]);
-    assert_eq!(stream(&state), golden);
-    assert_eq!(load(&golden), Ok(state));
+    let golden = v4_snapshot_with("0000000000000001", &[head, end, field]);
+    assert_eq!(snapshot_bytes(&state), golden);
+    assert_eq!(load_state(&golden), Ok(state));
     let far = "01 0000400000000000";
     let error = DecodeError::OutOfBounds { what: "end of a field" };
-    check_refused(&collections_with("0000000000000001", &[head, far, field]), error.into());
+    assert_load_error(&v4_snapshot_with("0000000000000001", &[head, far, field]), error.into());
     let unknown = DecodeError::UnknownTag { what: "type of a value", tag: 0x83 };
     let set = "0000000000000004 00 0001 68 83 0000000000000001";
-    check_refused(&collections_with("0000000000000001", &[set, end, field]), unknown.into());
+    assert_load_error(&v4_snapshot_with("0000000000000001", &[set, end, field]), unknown.into());
 }
 
 /// They came later, and are known by their type.
 #[test]
-fn content_v4_has_streams() {
-    let state =
-        after(&["XADD s 1-2 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >"]);
-    let (one, two, id) =
-        ("0000000000000001", "0000000000000002", "0000000000000001 0000000000000002");
+fn snapshot_v4_has_streams() {
+    let state = state_after(&["XADD s 1-2 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g c STREAMS s >"]);
+    let (one, two, id) = ("0000000000000001", "0000000000000002", "0000000000000001 0000000000000002");
     let (zero, now) = ("0000000000000000", "0000000000000010");
     let records = [
         format!("00000031 00 {id} {zero} {zero} {one} {two}"),
@@ -226,21 +220,20 @@ fn content_v4_has_streams() {
     let stored = format!("0000000000000003 00 0001 73 05 0000000000000006 {}", records.concat());
     let numbers = format!("{now} 0000000000000003 0000000000000003 0001 0000 3fff");
     let golden = unhex(&format!("04 {numbers} {NO_MAP} {NO_CHANGES} 0000 0001 {one} {stored}"));
-    assert_eq!(stream(&state), golden);
-    assert_eq!(load(&golden), Ok(state));
+    assert_eq!(snapshot_bytes(&state), golden);
+    assert_eq!(load_state(&golden), Ok(state));
     let cut = golden.len() - 1;
     let broken = [&golden[..cut - 2], &[9, b'v', b'v']].concat();
-    assert_eq!(load(&broken), Err(LoadError::Disorder));
+    assert_eq!(load_state(&broken), Err(StateLoadError::OutOfOrder));
 }
 
 #[test]
-fn content_v5_has_uses() {
-    let mut state = small();
-    let reads = vec![hash(b"ab")];
-    let policy = Policy::AllKeysLfu;
-    let eviction =
-        Some(Eviction { policy, bytes_max: u64::MAX, keys_max: 0, reads, namespace_reads: vec![] });
-    state.apply(&Entry { eviction, ..entry(1, vec![]) });
+fn snapshot_v5_has_access_stats() {
+    let mut state = small_state();
+    let reads = vec![key_hash(b"ab")];
+    let policy = EvictionPolicy::AllKeysLfu;
+    let eviction = Some(EvictionDirective { policy, bytes_max: u64::MAX, keys_max: 0, reads, namespace_reads: vec![] });
+    state.apply(&CommandEntry { eviction, ..log_entry(1, vec![]) });
     let (release, policy, keys) = ("0000 0001", "00", "0000000000000002");
     let uses = "00000000 0000000000000001 00000001";
     let ab = "0000000000000003 00 0002 6162 00 00000003 78797a";
@@ -250,42 +243,42 @@ fn content_v5_has_uses() {
     (page[2_478], page[2_712]) = (1, 1);
     let parts = unhex(&format!("05 {map} {keys} {uses} {ab} {b}"));
     let golden = [&parts[..], &page[..]].concat();
-    assert!(stream(&state) == golden, "it is too long to print");
-    assert_eq!(load(&golden), Ok(state));
-    assert_eq!(load(&golden[..golden.len() - 1]), Err(DecodeError::Truncated.into()));
+    assert!(snapshot_bytes(&state) == golden, "it is too long to print");
+    assert_eq!(load_state(&golden), Ok(state));
+    assert_eq!(load_state(&golden[..golden.len() - 1]), Err(DecodeError::Truncated.into()));
 }
 
 #[test]
-fn content_v7_has_the_queues_of_s3_fifo() {
-    let (mut keyspace, mut uses) = (small().keyspace().clone(), Uses::default());
+fn snapshot_v7_has_s3_fifo_queues() {
+    let (mut keyspace, mut uses) = (small_state().keyspace().clone(), AccessStats::default());
     uses.ghosts.add_page([3; PAGE_BYTES]);
-    uses.small.push(b"ab");
-    keyspace.set_uses(uses);
-    let state = small().with_keyspace(keyspace);
+    uses.small_queue.push(b"ab");
+    keyspace.set_access_stats(uses);
+    let state = small_state().with_keyspace(keyspace);
     let counts = "00000000 0000000000000000 00000000";
     let (ghosts, queued) = ("00000000 0000000000000000 00000001", "0000000000000001");
     let ab = "0000000000000003 00 0002 6162 00 00000003 78797a";
     let b = "0000000000000001 01 0000000000000011 0001 62 00 00000001 32";
     let page = "03".repeat(PAGE_BYTES);
     let golden = unhex(&format!("{counts} {ghosts} {queued} {ab} {b} {page} 0002 6162"));
-    let stream = stream(&state);
+    let stream = snapshot_bytes(&state);
     assert!(stream[0] == 7 && stream.ends_with(&golden), "it is too long to print");
-    assert_eq!(load(&stream), Ok(state));
-    assert_eq!(load(&stream[..stream.len() - 4]), Err(DecodeError::Truncated.into()));
+    assert_eq!(load_state(&stream), Ok(state));
+    assert_eq!(load_state(&stream[..stream.len() - 4]), Err(DecodeError::Truncated.into()));
 }
 
 #[test]
-fn what_is_no_collection_is_refused() {
+fn malformed_collections_are_refused() {
     let one = "0000000000000001";
     let key = "0000000000000001 00 0001 68";
-    let refused = |parts: &[&str], error: LoadError| {
-        check_refused(&collections_with(one, parts), error);
+    let refused = |parts: &[&str], error: StateLoadError| {
+        assert_load_error(&v4_snapshot_with(one, parts), error);
     };
     let (a, b) = ("00000001 61", "00000001 62");
     // Members lie in the order of their hashes: b, then a.
-    assert!(load(&collections_with(one, &[key, "03 0000000000000002", b, a])).is_ok());
-    refused(&[key, "03 0000000000000002", a, b], LoadError::Disorder);
-    refused(&[key, "03 0000000000000002", a, a], LoadError::Disorder);
+    assert!(load_state(&v4_snapshot_with(one, &[key, "03 0000000000000002", b, a])).is_ok());
+    refused(&[key, "03 0000000000000002", a, b], StateLoadError::OutOfOrder);
+    refused(&[key, "03 0000000000000002", a, a], StateLoadError::OutOfOrder);
     let empty = DecodeError::OutOfBounds { what: "collection" };
     refused(&[key, "03 0000000000000000"], empty.into());
     let unknown = DecodeError::UnknownTag { what: "type of a value", tag: 9 };
@@ -295,66 +288,66 @@ fn what_is_no_collection_is_refused() {
 }
 
 #[test]
-fn a_new_state_has_a_stream_too() {
+fn an_empty_state_has_a_snapshot() {
     let zero = "0000000000000000";
     let golden = unhex(&format!("03 {zero} {zero} {zero} 0000 {NO_MAP} {NO_CHANGES} {zero}"));
-    assert_eq!(stream(&State::default()), golden);
-    assert_eq!(load(&golden), Ok(State::default()));
+    assert_eq!(snapshot_bytes(&ShardStateMachine::default()), golden);
+    assert_eq!(load_state(&golden), Ok(ShardStateMachine::default()));
 }
 
 #[track_caller]
-fn check_refused(bytes: &[u8], error: LoadError) {
-    assert_eq!(load(bytes), Err(error));
+fn assert_load_error(bytes: &[u8], error: StateLoadError) {
+    assert_eq!(load_state(bytes), Err(error));
 }
 
 #[test]
-fn what_is_no_content_is_refused() {
+fn malformed_snapshots_are_refused() {
     let two = "0000000000000002";
     let version = DecodeError::UnknownVersion { what: "a snapshot", found: 9, known: 8 };
-    check_refused(&[9], version.into());
-    check_refused(&small_with(two, &[SMALL_B, SMALL_AB]), LoadError::Disorder);
-    check_refused(&small_with(two, &[SMALL_B, SMALL_B]), LoadError::Disorder);
-    let few = small_with("0000000000000003", &[SMALL_AB, SMALL_B]);
-    check_refused(&few, DecodeError::Truncated.into());
-    let many = small_with("0000000000000001", &[SMALL_AB, SMALL_B]);
-    check_refused(&many, DecodeError::Trailing { bytes: unhex(SMALL_B).len() }.into());
+    assert_load_error(&[9], version.into());
+    assert_load_error(&small_snapshot_with(two, &[SMALL_B, SMALL_AB]), StateLoadError::OutOfOrder);
+    assert_load_error(&small_snapshot_with(two, &[SMALL_B, SMALL_B]), StateLoadError::OutOfOrder);
+    let few = small_snapshot_with("0000000000000003", &[SMALL_AB, SMALL_B]);
+    assert_load_error(&few, DecodeError::Truncated.into());
+    let many = small_snapshot_with("0000000000000001", &[SMALL_AB, SMALL_B]);
+    assert_load_error(&many, DecodeError::TrailingBytes { bytes: unhex(SMALL_B).len() }.into());
     let future = "0000000000000004 00 0001 62 00000000";
     let (found, applied) = (Revision(4), Revision(3));
-    check_refused(&small_with(two, &[future]), LoadError::FromTheFuture { found, applied });
+    assert_load_error(&small_snapshot_with(two, &[future]), StateLoadError::FutureRevision { found, applied });
     let long = "0000000000000001 00 0001 62 00100001";
     let value = DecodeError::TooLarge { what: "value", found: 0x10_0001, max: 0x10_0000 };
-    check_refused(&small_with(two, &[long]), value.into());
+    assert_load_error(&small_snapshot_with(two, &[long]), value.into());
 }
 
 #[test]
-fn every_cut_is_noticed() {
-    for state in [small(), with_map(), collections()] {
-        let bytes = stream(&state);
+fn every_truncation_is_detected() {
+    for state in [small_state(), state_with_cluster_map(), state_with_each_type()] {
+        let bytes = snapshot_bytes(&state);
         for len in 0..bytes.len() {
-            check_refused(&bytes[..len], DecodeError::Truncated.into());
+            assert_load_error(&bytes[..len], DecodeError::Truncated.into());
         }
     }
 }
 
 /// Values longer than a chunk, and many keys.
-fn large() -> State {
-    let mut state = State::default();
-    state.apply(&entry(1, vec![own(&[(0, 16383)])]));
+fn large_state() -> ShardStateMachine {
+    let mut state = ShardStateMachine::default();
+    state.apply(&log_entry(1, vec![own_slots_command(&[(0, 16383)])]));
     for n in 0..3_000_usize {
         let len = match n {
             7 | 1_500 => VALUE_BYTES_MAX,
             _ => n % 100,
         };
         let value = Value::try_from(Bytes::from(vec![b'v'; len])).expect("within bounds");
-        state.apply(&entry(1, vec![put(&format!("key-{n}"), value, Some(1 + n as u64))]));
+        state.apply(&log_entry(1, vec![put_command(&format!("key-{n}"), value, Some(1 + n as u64))]));
     }
     state
 }
 
 #[test]
 fn all_chunks_but_the_last_are_full() {
-    let state = large();
-    let chunks: Vec<Bytes> = state.chunks().collect();
+    let state = large_state();
+    let chunks: Vec<Bytes> = state.snapshot_chunks().collect();
     let (last, full) = chunks.split_last().expect("there is a header at least");
     assert!(full.iter().all(|chunk| chunk.len() == CHUNK_BYTES));
     assert!((1..=CHUNK_BYTES).contains(&last.len()));
@@ -363,10 +356,10 @@ fn all_chunks_but_the_last_are_full() {
 
 #[test]
 fn large_states_load_from_chunks_of_any_size() {
-    let state = large();
+    let state = large_state();
     for size in [1_000, CHUNK_BYTES, 3 << 20] {
-        let mut loader = Loader::default();
-        for piece in stream(&state).chunks(size) {
+        let mut loader = StateLoader::default();
+        for piece in snapshot_bytes(&state).chunks(size) {
             loader.feed(piece).expect("the stream is whole");
         }
         assert_eq!(loader.finish(), Ok(state.clone()), "in pieces of {size} bytes");

@@ -14,7 +14,7 @@ mod scripts;
 mod transactions;
 
 /// Returns the seed of a test: `STEADFAST_TEST_SEED`, or a fixed default.
-fn seed() -> u64 {
+fn test_seed() -> u64 {
     let seed = std::env::var("STEADFAST_TEST_SEED");
     seed.map_or(1, |text| text.parse().expect("STEADFAST_TEST_SEED is a number"))
 }

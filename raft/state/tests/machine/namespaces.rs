@@ -4,88 +4,74 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{LogTime, TtlMs};
-use steadfast_state::commands::Operation;
-use steadfast_state::entry::call::{Call, Output};
-use steadfast_state::entry::eviction::{Eviction, Policy, Scope};
+use steadfast_state::commands::CommandSpec;
+use steadfast_state::entry::call::{CallReply, RedisCall};
+use steadfast_state::entry::eviction::{EvictionDirective, EvictionPolicy, EvictionScope};
 use steadfast_state::entry::meta::MetaCommand;
-use steadfast_state::entry::namespace::{Namespace, Namespaces};
+use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceTable};
 use steadfast_state::entry::reply::{CommandResult, KeyResult, WriteResult};
 use steadfast_state::entry::request::{BatchOptions, KeyCommand, WriteRequest};
-use steadfast_state::entry::{Command, Entry};
-use steadfast_state::keyspace::usage::Usage;
-use steadfast_state::keyspace::uses::hash;
-use steadfast_state::machine::State;
+use steadfast_state::entry::{CommandEntry, LogCommand};
+use steadfast_state::keyspace::access_stats::key_hash;
+use steadfast_state::keyspace::usage::KeyTotals;
+use steadfast_state::machine::ShardStateMachine;
 
-use super::eviction::{from_snapshot, state};
-use crate::codec::{key, value};
+use super::eviction::{initial_state, snapshot_round_trip};
+use crate::codec::{test_key, test_value};
 
-fn namespace(prefix: &str, quota_bytes: u64, policy: Policy) -> Namespace {
+fn test_namespace(prefix: &str, quota_bytes: u64, policy: EvictionPolicy) -> NamespaceConfig {
     let (quota_bytes, policy) = (Some(quota_bytes), Some(policy));
-    Namespace {
-        name: prefix.into(),
-        prefix: prefix.into(),
-        quota_bytes,
-        policy,
-        ..Namespace::default()
-    }
+    NamespaceConfig { name: prefix.into(), prefix: prefix.into(), quota_bytes, policy, ..NamespaceConfig::default() }
 }
 
-fn settings(version: u64, list: impl IntoIterator<Item = Namespace>) -> Command {
-    let mut all = Namespaces::default();
+fn set_namespaces_command(version: u64, list: impl IntoIterator<Item = NamespaceConfig>) -> LogCommand {
+    let mut all = NamespaceTable::default();
     all.version = version;
     list.into_iter().for_each(|it| all.set(it).unwrap());
-    Command::Meta(MetaCommand::Namespaces(all.into()))
+    LogCommand::Meta(MetaCommand::Namespaces(all.into()))
 }
 
-fn redis(line: &str) -> Command {
-    let mut words = line.split(' ').map(|word| Bytes::from(word.to_owned()));
-    let (operation, _) = Operation::named(&words.next().unwrap()).unwrap();
-    let calls = vec![Call { operation, words: words.collect() }];
-    let options =
-        BatchOptions { output_bytes_max: u32::MAX, visits_max: u32::MAX, ..Default::default() };
-    Command::Write(WriteRequest::batch(Vec::new(), calls, options))
+fn redis_command(line: &str) -> LogCommand {
+    let mut words = line.split(' ').map(|arg| Bytes::from(arg.to_owned()));
+    let (operation, _) = CommandSpec::by_name(&words.next().unwrap()).unwrap();
+    let calls = vec![RedisCall { operation, args: words.collect() }];
+    let options = BatchOptions { output_bytes_max: u32::MAX, visits_max: u32::MAX, ..Default::default() };
+    LogCommand::Write(WriteRequest::batch(Vec::new(), calls, options))
 }
 
-fn put(name: &str, text: &str) -> Command {
-    Command::Write(KeyCommand::Put { key: key(name), value: value(text), ttl: None }.into())
+fn put_command(name: &str, text: &str) -> LogCommand {
+    LogCommand::Write(KeyCommand::Put { key: test_key(name), value: test_value(text), ttl: None }.into())
 }
 
-fn entry_on_full_node(policy: Policy, bytes_max: u64, commands: Vec<Command>) -> Entry {
-    let eviction =
-        Some(Eviction { policy, bytes_max, keys_max: 100, reads: vec![], namespace_reads: vec![] });
-    Entry { stamp: LogTime(1), expired_max: 10, eviction, commands }
+fn entry_on_full_node(policy: EvictionPolicy, bytes_max: u64, commands: Vec<LogCommand>) -> CommandEntry {
+    let eviction = Some(EvictionDirective { policy, bytes_max, keys_max: 100, reads: vec![], namespace_reads: vec![] });
+    CommandEntry { stamp: LogTime(1), expired_max: 10, eviction, commands }
 }
 
-fn entry(commands: Vec<Command>) -> Entry {
-    entry_on_full_node(Policy::NoEviction, u64::MAX, commands)
+fn log_entry(commands: Vec<LogCommand>) -> CommandEntry {
+    entry_on_full_node(EvictionPolicy::NoEviction, u64::MAX, commands)
 }
 
-fn apply(state: &mut State, command: Command) -> CommandResult {
-    state.apply(&entry(vec![command])).replies.remove(0).result
+fn apply_command(state: &mut ShardStateMachine, command: LogCommand) -> CommandResult {
+    state.apply(&log_entry(vec![command])).replies.remove(0).result
 }
 
-fn fill(state: &mut State, prefix: &str, keys: usize) {
-    state.apply(&entry((0..keys).map(|it| put(&format!("{prefix}{it}"), "v")).collect()));
+fn fill_prefix(state: &mut ShardStateMachine, prefix: &str, keys: usize) {
+    state.apply(&log_entry((0..keys).map(|it| put_command(&format!("{prefix}{it}"), "v")).collect()));
 }
 
-fn scanned(state: &State, prefix: &str) -> Usage {
-    state
-        .keyspace()
-        .iter()
-        .filter(|it| it.key().starts_with(prefix.as_bytes()))
-        .map(Usage::of)
-        .sum()
+fn totals_by_scanning(state: &ShardStateMachine, prefix: &str) -> KeyTotals {
+    state.keyspace().iter().filter(|it| it.key().starts_with(prefix.as_bytes())).map(KeyTotals::for_key).sum()
 }
 
-fn any_policy(random: &mut StdRng) -> Policy {
-    Policy::ALL[random.random_range(0..Policy::ALL.len())]
+fn random_policy(random: &mut StdRng) -> EvictionPolicy {
+    EvictionPolicy::ALL[random.random_range(0..EvictionPolicy::ALL.len())]
 }
 
-fn any_write(random: &mut StdRng) -> Command {
-    let mut any_key =
-        || format!("{}{}", random.random_range('a'..='e'), random.random_range(0..90));
+fn random_write(random: &mut StdRng) -> LogCommand {
+    let mut any_key = || format!("{}{}", random.random_range('a'..='e'), random.random_range(0..90));
     let (key, other) = (any_key(), any_key());
-    redis(&match random.random_range(0..9) {
+    redis_command(&match random.random_range(0..9) {
         0 | 1 => format!("RPUSH {key} {other}"),
         2 => format!("LPOP {key}"),
         3 => format!("RENAME {key} {other}"),
@@ -98,150 +84,157 @@ fn any_write(random: &mut StdRng) -> Command {
 #[test]
 fn replicas_agree_and_evict_only_what_policies_allow() {
     let mut random = StdRng::seed_from_u64(44);
-    let (mut steady, mut restarted, mut evicted) = (state(), state(), 0);
+    let (mut steady, mut restarted, mut evicted) = (initial_state(), initial_state(), 0);
     for step in 0..600 {
-        let mut commands: Vec<_> = (0..10).map(|_| any_write(&mut random)).collect();
+        let mut commands: Vec<_> = (0..10).map(|_| random_write(&mut random)).collect();
         if step % 20 == 10 {
             let list = ["b", "c", "d1"]
-                .map(|it| namespace(it, random.random_range(500..9_000), any_policy(&mut random)));
-            commands.push(settings(step, list.into_iter().skip(random.random_range(0..2))));
+                .map(|it| test_namespace(it, random.random_range(500..9_000), random_policy(&mut random)));
+            commands.push(set_namespaces_command(step, list.into_iter().skip(random.random_range(0..2))));
         }
-        let policy = any_policy(&mut random);
-        let entry = Entry { stamp: LogTime(step), ..entry_on_full_node(policy, 25_000, commands) };
+        let policy = random_policy(&mut random);
+        let entry = CommandEntry { stamp: LogTime(step), ..entry_on_full_node(policy, 25_000, commands) };
         let mut unevicted = steady.clone();
-        let written =
-            unevicted.apply(&Entry { eviction: None, ..entry.clone() }).changes.keys.len();
+        let written = unevicted.apply(&CommandEntry { eviction: None, ..entry.clone() }).changes.keys.len();
         let applied = steady.apply(&entry);
         assert_eq!(applied, restarted.apply(&entry), "step {step}");
         let all = steady.namespaces().settings();
         for key in &applied.changes.keys[written..] {
-            let scope = all.search(key.as_bytes()).map_or(policy.scope(), |index| {
-                let Namespace { prefix, quota_bytes, policy: own, .. } = &all.list()[index];
-                let is_over = quota_bytes.unwrap() < scanned(&unevicted, prefix).bytes;
-                own.unwrap().scope().min(if is_over { Scope::All } else { policy.scope() })
+            let scope = all.find_by_key(key.as_bytes()).map_or(policy.scope(), |index| {
+                let NamespaceConfig { prefix, quota_bytes, policy: own, .. } = &all.list()[index];
+                let is_over = quota_bytes.unwrap() < totals_by_scanning(&unevicted, prefix).bytes;
+                own.unwrap().scope().min(if is_over { EvictionScope::All } else { policy.scope() })
             });
-            assert!(unevicted.keyspace().get(key).unwrap().is_in(scope), "step {step}: {key:?}");
+            assert!(unevicted.keyspace().get(key).unwrap().is_in_scope(scope), "step {step}: {key:?}");
             evicted += 1;
         }
         for (index, it) in all.list().iter().enumerate() {
-            assert_eq!(steady.namespaces().usage(index), scanned(&steady, &it.prefix));
+            assert_eq!(steady.namespaces().usage(index), totals_by_scanning(&steady, &it.prefix));
         }
         if step % 13 == 0 {
-            restarted = from_snapshot(&restarted);
+            restarted = snapshot_round_trip(&restarted);
             assert_eq!(restarted, steady);
         }
     }
-    assert_eq!(steady.hash(), restarted.hash());
+    assert_eq!(steady.content_hash(), restarted.content_hash());
     assert!(500 < evicted, "{evicted}");
 }
 
 #[test]
 fn quota_over_existing_keys_is_reached_in_bounded_steps() {
-    let mut state = state();
-    ["a", "b", "c", "d"].into_iter().for_each(|prefix| fill(&mut state, prefix, 1_000));
-    apply(&mut state, settings(1, ["b", "c"].map(|it| namespace(it, 50_000, Policy::AllKeysLru))));
-    assert_eq!(["b", "c"].map(|it| scanned(&state, it).keys), [950; 2]);
-    while 0 < state.apply(&entry(vec![])).changes.evicted {}
-    assert!((49_800..=50_000).contains(&scanned(&state, "b").bytes));
-    assert_eq!(["a", "d"].map(|it| scanned(&state, it).keys), [1_000; 2]);
-    assert_eq!(state.namespaces().activity()[0].evicted, 1_000 - scanned(&state, "b").keys as u64);
+    let mut state = initial_state();
+    ["a", "b", "c", "d"].into_iter().for_each(|prefix| fill_prefix(&mut state, prefix, 1_000));
+    apply_command(
+        &mut state,
+        set_namespaces_command(1, ["b", "c"].map(|it| test_namespace(it, 50_000, EvictionPolicy::AllKeysLru))),
+    );
+    assert_eq!(["b", "c"].map(|it| totals_by_scanning(&state, it).keys), [950; 2]);
+    while 0 < state.apply(&log_entry(vec![])).changes.evicted {}
+    assert!((49_800..=50_000).contains(&totals_by_scanning(&state, "b").bytes));
+    assert_eq!(["a", "d"].map(|it| totals_by_scanning(&state, it).keys), [1_000; 2]);
+    assert_eq!(state.namespaces().activity()[0].evicted, 1_000 - totals_by_scanning(&state, "b").keys as u64);
 }
 
 #[test]
 fn full_node_finds_the_few_keys_that_are_not_protected() {
-    for policy in Policy::ALL.into_iter().filter(|it| it.order().is_some()) {
-        let mut state = state();
+    for policy in EvictionPolicy::ALL.into_iter().filter(|it| it.order().is_some()) {
+        let mut state = initial_state();
         let default_ttl = Some(TtlMs(5));
-        apply(
+        apply_command(
             &mut state,
-            settings(
+            set_namespaces_command(
                 1,
-                [Namespace { default_ttl, ..namespace("b", u64::MAX, Policy::NoEviction) }],
+                [NamespaceConfig { default_ttl, ..test_namespace("b", u64::MAX, EvictionPolicy::NoEviction) }],
             ),
         );
-        fill(&mut state, "b", 1_000);
-        state.apply(&entry(vec![redis("SET a v EX 9"), redis("SET c v EX 9")]));
-        assert_eq!(state.evictable_bytes(policy), 2 * scanned(&state, "a").bytes);
+        fill_prefix(&mut state, "b", 1_000);
+        state.apply(&log_entry(vec![redis_command("SET a v EX 9"), redis_command("SET c v EX 9")]));
+        assert_eq!(state.evictable_bytes(policy), 2 * totals_by_scanning(&state, "a").bytes);
         state.apply(&entry_on_full_node(policy, 0, vec![]));
-        assert_eq!((state.keys(), scanned(&state, "b").keys), (1_000, 1_000), "{policy}");
+        assert_eq!((state.key_count(), totals_by_scanning(&state, "b").keys), (1_000, 1_000), "{policy}");
     }
 }
 
 #[test]
 fn each_namespace_keeps_what_its_own_policy_prefers() {
-    let mut state = state();
+    let mut state = initial_state();
     let policies =
-        [("f", Policy::AllKeysLfu), ("r", Policy::AllKeysLru), ("t", Policy::VolatileTtl)];
-    apply(&mut state, settings(1, policies.map(|(it, policy)| namespace(it, 10_000, policy))));
+        [("f", EvictionPolicy::AllKeysLfu), ("r", EvictionPolicy::AllKeysLru), ("t", EvictionPolicy::VolatileTtl)];
+    apply_command(
+        &mut state,
+        set_namespaces_command(1, policies.map(|(it, policy)| test_namespace(it, 10_000, policy))),
+    );
     for number in 0..400 {
-        let writes =
-            policies.map(|(it, _)| redis(&format!("SET {it}{number} v EX {}", 900 - number)));
-        let mut entry = entry(writes.into());
-        entry.eviction.as_mut().unwrap().namespace_reads = vec![(0, hash(b"f5")), (1, hash(b"r5"))];
+        let writes = policies.map(|(it, _)| redis_command(&format!("SET {it}{number} v EX {}", 900 - number)));
+        let mut entry = log_entry(writes.into());
+        entry.eviction.as_mut().unwrap().namespace_reads = vec![(0, key_hash(b"f5")), (1, key_hash(b"r5"))];
         state.apply(&entry);
     }
-    let has = |name| state.keyspace().get(&key(name)).is_some();
+    let has = |name| state.keyspace().get(&test_key(name)).is_some();
     assert_eq!(["f5", "r5", "t5"].map(has), [true; 3]);
     assert_eq!(["f6", "r6", "t200"].map(has), [false; 3]);
 }
 
 #[test]
 fn write_over_a_limit_changes_nothing() {
-    let (mut state, long) = (state(), "x".repeat(400));
-    state.apply(&entry(vec![redis("RPUSH qlist a b"), put("q", "vv"), put("vold", &long)]));
+    let (mut state, long) = (initial_state(), "x".repeat(400));
+    state.apply(&log_entry(vec![redis_command("RPUSH qlist a b"), put_command("q", "vv"), put_command("vold", &long)]));
     let small_values =
-        Namespace { value_bytes_max: Some(300), ..namespace("v", u64::MAX, Policy::NoEviction) };
-    apply(
+        NamespaceConfig { value_bytes_max: Some(300), ..test_namespace("v", u64::MAX, EvictionPolicy::NoEviction) };
+    apply_command(
         &mut state,
-        settings(
+        set_namespaces_command(
             1,
             [
                 small_values,
-                namespace("q", 100, Policy::NoEviction),
-                namespace("e", 300, Policy::AllKeysLru),
-                namespace("t", 150, Policy::VolatileTtl),
+                test_namespace("q", 100, EvictionPolicy::NoEviction),
+                test_namespace("e", 300, EvictionPolicy::AllKeysLru),
+                test_namespace("t", 150, EvictionPolicy::VolatileTtl),
             ],
         ),
     );
-    state.apply(&entry(vec![put("t1", "v"), put("e1", "v")]));
+    state.apply(&log_entry(vec![put_command("t1", "v"), put_command("e1", "v")]));
     let then = vec![
-        KeyCommand::Delete(key("e1")),
-        KeyCommand::Put { key: key("q{e1}"), value: value("v"), ttl: None },
+        KeyCommand::Delete(test_key("e1")),
+        KeyCommand::Put { key: test_key("q{e1}"), value: test_value("v"), ttl: None },
     ];
     let transaction = WriteRequest::transaction(vec![], then, vec![], 0);
     for (command, error) in [
-        (put("q2", "v"), "Quota"),
-        (put("e2", &long), "Quota"),
-        (put("v", &long), "ValueSize"),
-        (Command::Write(transaction), "Quota"),
-        (redis("SET t2 v EX 9"), "OutOfMemory"),
-        (redis("RPUSH qlist c"), "OutOfMemory"),
-        (redis("MSET other 1 q2 2"), "OutOfMemory"),
-        (redis("RENAME vold q"), "OutOfMemory"),
-        (redis("SORT qlist ALPHA STORE q2"), "OutOfMemory"),
-        (redis("APPEND vold x"), "at most 300 bytes"),
-        (redis(&format!("HSET vhash field {long}")), "at most 300 bytes"),
+        (put_command("q2", "v"), "Quota"),
+        (put_command("e2", &long), "Quota"),
+        (put_command("v", &long), "ValueSize"),
+        (LogCommand::Write(transaction), "Quota"),
+        (redis_command("SET t2 v EX 9"), "OutOfMemory"),
+        (redis_command("RPUSH qlist c"), "OutOfMemory"),
+        (redis_command("MSET other 1 q2 2"), "OutOfMemory"),
+        (redis_command("RENAME vold q"), "OutOfMemory"),
+        (redis_command("SORT qlist ALPHA STORE q2"), "OutOfMemory"),
+        (redis_command("APPEND vold x"), "at most 300 bytes"),
+        (redis_command(&format!("HSET vhash field {long}")), "at most 300 bytes"),
     ] {
         let before = state.clone();
-        let applied = state.apply(&entry(vec![command]));
+        let applied = state.apply(&log_entry(vec![command]));
         assert!(format!("{:?}", applied.replies).contains(error), "{applied:?}");
         assert_eq!(state, before);
         assert_eq!(applied.changes, Default::default());
     }
     for line in ["LPOP qlist", "SET q v", "EXPIRE vold 9", "RENAME q other"] {
-        assert!(!state.apply(&entry(vec![redis(line)])).changes.keys.is_empty(), "{line}");
+        assert!(!state.apply(&log_entry(vec![redis_command(line)])).changes.keys.is_empty(), "{line}");
     }
 }
 
 #[test]
-fn default_ttl_goes_to_keys_that_are_created_or_set() {
-    let (mut state, default_ttl) = (state(), Some(TtlMs(50)));
-    apply(
+fn default_ttl_applies_to_created_or_set_keys() {
+    let (mut state, default_ttl) = (initial_state(), Some(TtlMs(50)));
+    apply_command(
         &mut state,
-        settings(2, [Namespace { default_ttl, ..namespace("k", u64::MAX, Policy::NoEviction) }]),
+        set_namespaces_command(
+            2,
+            [NamespaceConfig { default_ttl, ..test_namespace("k", u64::MAX, EvictionPolicy::NoEviction) }],
+        ),
     );
     // An outdated copy is void.
-    apply(&mut state, settings(1, []));
+    apply_command(&mut state, set_namespaces_command(1, []));
     for (line, ttl) in [
         ("INCR k", 50),
         ("PERSIST k", -1),
@@ -257,70 +250,71 @@ fn default_ttl_goes_to_keys_that_are_created_or_set() {
         ("PERSIST k", -1),
         ("SADD k b", -1),
     ] {
-        apply(&mut state, redis(line));
-        assert_eq!(output(&mut state, "PTTL k"), Output::Integer(ttl), "{line}");
+        apply_command(&mut state, redis_command(line));
+        assert_eq!(redis_reply(&mut state, "PTTL k"), CallReply::Integer(ttl), "{line}");
     }
     assert_eq!(
-        apply(&mut state, put("k", "v")),
+        apply_command(&mut state, put_command("k", "v")),
         CommandResult::Write(WriteResult::executed([KeyResult::Stored {
             created: false,
             deadline: Some(LogTime(51))
         }]))
     );
     assert_eq!(
-        apply(&mut state, put("l", "v")),
-        CommandResult::Write(WriteResult::executed([KeyResult::Stored {
-            created: true,
-            deadline: None
-        }]))
+        apply_command(&mut state, put_command("l", "v")),
+        CommandResult::Write(WriteResult::executed([KeyResult::Stored { created: true, deadline: None }]))
     );
 }
 
-fn output(state: &mut State, line: &str) -> Output {
-    let CommandResult::Write(result) = apply(state, redis(line)) else { panic!("{line}") };
+fn redis_reply(state: &mut ShardStateMachine, line: &str) -> CallReply {
+    let CommandResult::Write(result) = apply_command(state, redis_command(line)) else { panic!("{line}") };
     result.into_outputs().expect("nothing is watched").remove(0)
 }
 
 #[test]
 fn persist_cannot_pin_more_than_a_volatile_quota() {
-    let mut state = state();
-    apply(&mut state, settings(1, [namespace("v", 150, Policy::VolatileTtl)]));
+    let mut state = initial_state();
+    apply_command(&mut state, set_namespaces_command(1, [test_namespace("v", 150, EvictionPolicy::VolatileTtl)]));
     let lines = ["SET v1 x EX 9", "SET v2 x EX 9", "PERSIST v1", "PERSIST v2"];
-    state.apply(&entry(lines.map(redis).into()));
-    assert_eq!(scanned(&state, "v").within(Scope::Expiring).keys, 1);
+    state.apply(&log_entry(lines.map(redis_command).into()));
+    assert_eq!(totals_by_scanning(&state, "v").in_scope(EvictionScope::Expiring).keys, 1);
 }
 
 #[test]
 fn a_group_drains_a_stream_that_is_over_its_quota() {
-    let mut state = state();
-    state.apply(&entry(["XADD q 1 f v", "XGROUP CREATE q g 0"].map(redis).into()));
-    apply(&mut state, settings(1, [namespace("q", 1, Policy::NoEviction)]));
-    assert!(matches!(output(&mut state, "XADD q 2 f v"), Output::Failed(_)));
-    output(&mut state, "XREADGROUP GROUP g c STREAMS q >");
-    assert_eq!(output(&mut state, "XACK q g 1"), Output::Integer(1));
+    let mut state = initial_state();
+    state.apply(&log_entry(["XADD q 1 f v", "XGROUP CREATE q g 0"].map(redis_command).into()));
+    apply_command(&mut state, set_namespaces_command(1, [test_namespace("q", 1, EvictionPolicy::NoEviction)]));
+    assert!(matches!(redis_reply(&mut state, "XADD q 2 f v"), CallReply::Failed(_)));
+    redis_reply(&mut state, "XREADGROUP GROUP g c STREAMS q >");
+    assert_eq!(redis_reply(&mut state, "XACK q g 1"), CallReply::Integer(1));
 }
 
 #[test]
-fn rotating_one_item_keeps_the_time_to_live_or_none() {
-    let (mut state, default_ttl) = (state(), Some(TtlMs(60_000)));
-    apply(
+fn rotating_a_single_item_list_keeps_its_ttl() {
+    let (mut state, default_ttl) = (initial_state(), Some(TtlMs(60_000)));
+    apply_command(
         &mut state,
-        settings(1, [Namespace { default_ttl, ..namespace("t", 9_000, Policy::NoEviction) }]),
+        set_namespaces_command(
+            1,
+            [NamespaceConfig { default_ttl, ..test_namespace("t", 9_000, EvictionPolicy::NoEviction) }],
+        ),
     );
-    output(&mut state, "RPUSH t a");
+    redis_reply(&mut state, "RPUSH t a");
     for (change, ttl) in [("EXPIRE t 9", 9), ("PERSIST t", -1)] {
-        state.apply(&entry([change, "RPOPLPUSH t t"].map(redis).into()));
-        assert_eq!(output(&mut state, "TTL t"), Output::Integer(ttl));
+        state.apply(&log_entry([change, "RPOPLPUSH t t"].map(redis_command).into()));
+        assert_eq!(redis_reply(&mut state, "TTL t"), CallReply::Integer(ttl));
     }
 }
 
 #[test]
 fn a_refused_store_ends_its_script_and_deletes_nothing() {
-    let mut state = state();
-    apply(&mut state, settings(1, [namespace("m", 100, Policy::NoEviction)]));
-    state.apply(&entry(["SET m old", "GEOADD geo 1 1 somewhere"].map(redis).into()));
-    let script = "EVAL redis.pcall('GEOSEARCHSTORE','m','geo','FROMLONLAT',1,1,'BYRADIUS',5,'km');redis.call('SET','ran',1) 0";
-    state.run_scripts(entry(vec![redis(script)]), &mut steadfast_lua::run);
-    let expected = [Output::Bytes("old".into()), Output::Nil];
-    assert_eq!(output(&mut state, "MGET m ran"), Output::List(expected.into()));
+    let mut state = initial_state();
+    apply_command(&mut state, set_namespaces_command(1, [test_namespace("m", 100, EvictionPolicy::NoEviction)]));
+    state.apply(&log_entry(["SET m old", "GEOADD geo 1 1 somewhere"].map(redis_command).into()));
+    let script =
+        "EVAL redis.pcall('GEOSEARCHSTORE','m','geo','FROMLONLAT',1,1,'BYRADIUS',5,'km');redis.call('SET','ran',1) 0";
+    state.run_scripts(log_entry(vec![redis_command(script)]), &mut steadfast_lua::run_script);
+    let expected = [CallReply::Bytes("old".into()), CallReply::Nil];
+    assert_eq!(redis_reply(&mut state, "MGET m ran"), CallReply::List(expected.into()));
 }

@@ -4,17 +4,17 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use steadfast_codec::types::{Epoch, LogTime, Release, Slot};
-use steadfast_state::commands::{self, OPERATIONS, Operation};
-use steadfast_state::entry::call::{Call, Output};
+use steadfast_codec::types::{LogTime, MapEpoch, ReleaseVersion, Slot};
+use steadfast_state::commands::{self, CommandSpec, OPERATIONS};
+use steadfast_state::entry::call::{CallReply, RedisCall};
 use steadfast_state::entry::reply::CommandResult;
 use steadfast_state::entry::request::{BatchOptions, WriteRequest};
-use steadfast_state::entry::{Command, Entry};
-use steadfast_state::keyspace::counted_bytes;
-use steadfast_state::machine::content::Loader;
-use steadfast_state::machine::{State, Stored};
+use steadfast_state::entry::{CommandEntry, LogCommand};
+use steadfast_state::keyspace::accounted_bytes;
+use steadfast_state::machine::content::StateLoader;
+use steadfast_state::machine::{ShardStateMachine, StoredKey};
 
-use crate::codec::slots;
+use crate::codec::slot_ranges;
 
 /// Few, so that commands collide.
 const KEYS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
@@ -34,47 +34,46 @@ pub(super) const FILLS: [&[&str]; 8] = [
 ];
 
 /// Makes calls that a client could make, several of each operation whose name begins like this.
-pub(super) fn calls(random: &mut StdRng, name: &str) -> Vec<Call> {
+pub(super) fn random_calls(random: &mut StdRng, name: &str) -> Vec<RedisCall> {
     let mut calls = Vec::new();
     let operations = (1..).zip(OPERATIONS).filter(|(_, it)| it.name.starts_with(name));
     for (number, operation) in operations {
         let before = calls.len();
-        let tried = (0..2_000).map(|_| Call { operation: number, words: words(operation, random) });
-        calls.extend(tried.filter(|call| commands::check(call, Release::LATEST).is_ok()).take(10));
+        let tried = (0..2_000).map(|_| RedisCall { operation: number, args: random_args(operation, random) });
+        calls.extend(tried.filter(|call| commands::validate_call(call, ReleaseVersion::LATEST).is_ok()).take(10));
         // These need a dump payload.
-        let is_met =
-            before < calls.len() || ["RESTORE", "XLOAD", "BF.LOAD"].contains(&operation.name);
+        let is_met = before < calls.len() || ["RESTORE", "XLOAD", "BF.LOAD"].contains(&operation.name);
         assert!(is_met, "chance finds no words for {}", operation.name);
     }
     calls
 }
 
 /// Draws an operation's required arguments, and some optional ones.
-fn words(operation: &Operation, random: &mut StdRng) -> Vec<Bytes> {
-    let (before, options, behind) = parts(match operation.name {
+fn random_args(operation: &CommandSpec, random: &mut StdRng) -> Vec<Bytes> {
+    let (before, options, behind) = split_synopsis(match operation.name {
         // One of several ways to say where.
         "GEOSEARCH" => "key FROMMEMBER member BYRADIUS radius M|KM [ASC|DESC COUNT ANY WITHDIST]",
         "GEOSEARCHSTORE" => "destination source FROMMEMBER member BYRADIUS radius M [STOREDIST]",
-        _ => operation.words,
+        _ => operation.synopsis,
     });
-    let mut words: Vec<_> = before.iter().map(|place| word(place, random)).collect();
+    let mut args: Vec<_> = before.iter().map(|place| random_arg(place, random)).collect();
     // Some also have required arguments after their options.
     let options = options.split(|c: char| !c.is_ascii_alphanumeric());
-    let options: Vec<&str> = options.filter(|word| !word.is_empty()).chain(WORDS).collect();
+    let options: Vec<&str> = options.filter(|arg| !arg.is_empty()).chain(WORDS).collect();
     for _ in 0..random.random_range(0..4) {
-        words.push(*options.choose(random).expect("there are some"));
+        args.push(*options.choose(random).expect("there are some"));
     }
-    words.extend(behind.iter().map(|place| word(place, random)));
+    args.extend(behind.iter().map(|place| random_arg(place, random)));
     if operation.name == "XREADGROUP" && random.random() {
-        words.pop();
-        words.push(">");
+        args.pop();
+        args.push(">");
     }
-    words.into_iter().map(Bytes::from).collect()
+    args.into_iter().map(Bytes::from).collect()
 }
 
 /// Returns what must come before the first option, the options, and what must come behind them.
-fn parts(words: &'static str) -> (Vec<&'static str>, &'static str, Vec<&'static str>) {
-    let (before, options) = words.split_once('[').unwrap_or((words, ""));
+fn split_synopsis(args: &'static str) -> (Vec<&'static str>, &'static str, Vec<&'static str>) {
+    let (before, options) = args.split_once('[').unwrap_or((args, ""));
     let (mut depth, mut behind) = (1, Vec::new());
     for place in options.split_whitespace() {
         if depth + place.matches('[').count() == 0 {
@@ -85,7 +84,7 @@ fn parts(words: &'static str) -> (Vec<&'static str>, &'static str, Vec<&'static 
     (before.split_whitespace().collect(), options, behind)
 }
 
-fn word(place: &'static str, random: &mut StdRng) -> &'static str {
+fn random_arg(place: &'static str, random: &mut StdRng) -> &'static str {
     let choices: Vec<&str> = match place {
         "numkeys" | "numfields" => vec!["1"],
         "error_rate" => vec!["0.1", "1e-9"],
@@ -96,35 +95,34 @@ fn word(place: &'static str, random: &mut StdRng) -> &'static str {
     choices.choose(random).expect("there are some")
 }
 
-fn entry(random: &mut StdRng, stamp: u64, calls: &[Call]) -> Entry {
+fn random_entry(random: &mut StdRng, stamp: u64, calls: &[RedisCall]) -> CommandEntry {
     let count = random.random_range(0..4);
     let calls: Vec<_> = (0..count).filter_map(|_| calls.choose(random).cloned()).collect();
     let (output_bytes_max, visits_max) = (random.random_range(0..2 << 20), 1_000);
-    let options =
-        BatchOptions { output_bytes_max, visits_max, seed: random.random(), ..Default::default() };
+    let options = BatchOptions { output_bytes_max, visits_max, seed: random.random(), ..Default::default() };
     // The shard is upgraded on the way.
-    let release = if stamp < 20_000 { Release::V0_2 } else { Release::LATEST };
-    let is_transaction = release != Release::V0_2 && random.random();
+    let release = if stamp < 20_000 { ReleaseVersion::V0_2 } else { ReleaseVersion::LATEST };
+    let is_transaction = release != ReleaseVersion::V0_2 && random.random();
     let options = BatchOptions { release, is_transaction, ..options };
-    let commands = vec![Command::Write(WriteRequest::batch(Vec::new(), calls, options))];
-    Entry { stamp: LogTime(stamp), expired_max: 2, eviction: None, commands }
+    let commands = vec![LogCommand::Write(WriteRequest::batch(Vec::new(), calls, options))];
+    CommandEntry { stamp: LogTime(stamp), expired_max: 2, eviction: None, commands }
 }
 
-pub(super) fn rebuilt(state: &State) -> State {
-    let mut loader = Loader::default();
-    state.chunks().for_each(|chunk| loader.feed(&chunk).expect("the stream is whole"));
+pub(super) fn snapshot_round_trip(state: &ShardStateMachine) -> ShardStateMachine {
+    let mut loader = StateLoader::default();
+    state.snapshot_chunks().for_each(|chunk| loader.feed(&chunk).expect("the stream is whole"));
     loader.finish().expect("the stream is whole")
 }
 
 #[test]
 fn replicas_agree_after_any_operations() {
-    check_replicas("");
+    assert_replicas_agree("");
 }
 
 /// They rarely collide when mixed with other operations.
 #[test]
 fn replicas_agree_after_operations_on_streams() {
-    check_replicas("X");
+    assert_replicas_agree("X");
 }
 
 /// Tests check for overflow, which in a release build would give a wrong result instead.
@@ -140,16 +138,16 @@ fn no_operation_overflows_on_extreme_numbers() {
         "1e308",
         "inf",
     ];
-    let states = FILLS.map(filled_by);
+    let states = FILLS.map(state_filled_by);
     let mut accepted = 0;
-    for call in calls(&mut StdRng::seed_from_u64(crate::seed()), "") {
-        let fits = |state: &&State| !run(state, &call).1.starts_with("WRONGTYPE");
+    for call in random_calls(&mut StdRng::seed_from_u64(crate::test_seed()), "") {
+        let fits = |state: &&ShardStateMachine| !run_call(state, &call).1.starts_with("WRONGTYPE");
         let states: Vec<_> = states.iter().filter(fits).collect();
-        for (at, extreme) in (1..call.words.len()).flat_map(|at| EXTREMES.map(|it| (at, it))) {
+        for (at, extreme) in (1..call.args.len()).flat_map(|at| EXTREMES.map(|it| (at, it))) {
             let mut call = call.clone();
-            call.words[at] = extreme.into();
-            if commands::check(&call, Release::LATEST).is_ok() {
-                accepted += states.iter().filter(|it| run(it, &call).1.is_empty()).count();
+            call.args[at] = extreme.into();
+            if commands::validate_call(&call, ReleaseVersion::LATEST).is_ok() {
+                accepted += states.iter().filter(|it| run_call(it, &call).1.is_empty()).count();
             }
         }
     }
@@ -157,12 +155,12 @@ fn no_operation_overflows_on_extreme_numbers() {
 }
 
 /// Returns a state in which these commands ran for each key, in the place of `_`.
-pub(super) fn filled_by(commands: &[&'static str]) -> State {
-    let all = Command::Own { slots: slots(&[(0, Slot::COUNT - 1)]), epoch: Epoch(1) };
-    let mut state = State::default();
-    state.apply(&Entry { stamp: LogTime(1), expired_max: 0, eviction: None, commands: vec![all] });
+pub(super) fn state_filled_by(commands: &[&'static str]) -> ShardStateMachine {
+    let all = LogCommand::OwnSlots { slots: slot_ranges(&[(0, Slot::COUNT - 1)]), epoch: MapEpoch(1) };
+    let mut state = ShardStateMachine::default();
+    state.apply(&CommandEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands: vec![all] });
     for (key, command) in KEYS.iter().flat_map(|key| commands.iter().map(move |it| (key, it))) {
-        let (after, error) = run(&state, &fill(command, key));
+        let (after, error) = run_call(&state, &call_for_key(command, key));
         assert_eq!(error, "", "{command}");
         state = after;
     }
@@ -170,68 +168,65 @@ pub(super) fn filled_by(commands: &[&'static str]) -> State {
 }
 
 /// Returns the call of a command, with `key` in the place of `_`.
-pub(super) fn fill(command: &str, key: &str) -> Call {
-    let mut words = command.split(' ').map(|word| if word == "_" { key } else { word });
+pub(super) fn call_for_key(command: &str, key: &str) -> RedisCall {
+    let mut words = command.split(' ').map(|arg| if arg == "_" { key } else { arg });
     let name = words.next().expect("it has a name");
-    let (operation, _) = Operation::named(name.as_bytes()).expect("it is listed");
-    Call { operation, words: words.map(|word| word.to_owned().into()).collect() }
+    let (operation, _) = CommandSpec::by_name(name.as_bytes()).expect("it is listed");
+    RedisCall { operation, args: words.map(|arg| arg.to_owned().into()).collect() }
 }
 
 /// Returns the state after a call, and the call's error or else an empty text.
-pub(super) fn run(state: &State, call: &Call) -> (State, String) {
+pub(super) fn run_call(state: &ShardStateMachine, call: &RedisCall) -> (ShardStateMachine, String) {
     let (mut state, calls) = (state.clone(), vec![call.clone()]);
     let options = BatchOptions { output_bytes_max: 1 << 10, visits_max: 100, ..Default::default() };
     let batch = WriteRequest::batch(Vec::new(), calls, options);
-    let (stamp, commands) = (LogTime(1_800_000_000_000), vec![Command::Write(batch)]);
-    let mut applied = state.apply(&Entry { stamp, expired_max: 0, eviction: None, commands });
-    let CommandResult::Write(result) = applied.replies.remove(0).result else {
-        panic!("{call:?} was refused")
-    };
+    let (stamp, commands) = (LogTime(1_800_000_000_000), vec![LogCommand::Write(batch)]);
+    let mut applied = state.apply(&CommandEntry { stamp, expired_max: 0, eviction: None, commands });
+    let CommandResult::Write(result) = applied.replies.remove(0).result else { panic!("{call:?} was refused") };
     let outputs = result.into_outputs().expect("nothing is watched");
-    (state, if let Output::Failed(why) = &outputs[0] { why.to_string() } else { String::new() })
+    (state, if let CallReply::Failed(why) = &outputs[0] { why.to_string() } else { String::new() })
 }
 
 /// Or a value that was fetched would be stored by one replica and refused by another.
 #[test]
-fn a_lease_on_a_missing_key_outlives_a_snapshot() {
-    let run = |state: &mut State, stamp: u64| {
-        let (operation, _) = Operation::named(b"MISSLEASE").expect("it is listed");
-        let calls = vec![Call { operation, words: vec!["a".into(), "5000".into()] }];
-        let options =
-            BatchOptions { output_bytes_max: 1_000, visits_max: 1_000, ..Default::default() };
+fn a_lease_on_a_missing_key_survives_a_snapshot() {
+    let run = |state: &mut ShardStateMachine, stamp: u64| {
+        let (operation, _) = CommandSpec::by_name(b"MISSLEASE").expect("it is listed");
+        let calls = vec![RedisCall { operation, args: vec!["a".into(), "5000".into()] }];
+        let options = BatchOptions { output_bytes_max: 1_000, visits_max: 1_000, ..Default::default() };
         let batch = WriteRequest::batch(Vec::new(), calls, options);
-        let commands = vec![Command::Write(batch)];
-        state.apply(&Entry { stamp: LogTime(stamp), expired_max: 2, eviction: None, commands })
+        let commands = vec![LogCommand::Write(batch)];
+        state.apply(&CommandEntry { stamp: LogTime(stamp), expired_max: 2, eviction: None, commands })
     };
-    let mut state = filled_by(&[]);
+    let mut state = state_filled_by(&[]);
     run(&mut state, 1_000);
-    assert!(state.keyspace().iter().any(Stored::is_lease));
-    let mut restored = rebuilt(&state);
+    assert!(state.keyspace().iter().any(StoredKey::is_lease));
+    let mut restored = snapshot_round_trip(&state);
     assert_eq!(restored, state);
     let (again, there) = (run(&mut state, 2_000), run(&mut restored, 2_000));
     assert_eq!(again, there);
     assert!(again.changes.keys.is_empty(), "it was granted twice");
 }
 
-fn check_replicas(name: &str) {
-    let seed = crate::seed();
+fn assert_replicas_agree(name: &str) {
+    let seed = crate::test_seed();
     println!("seed {seed}");
     let mut random = StdRng::seed_from_u64(seed);
-    let mut state = filled_by(&[]);
-    let (mut other, calls) = (state.clone(), calls(&mut random, name));
+    let mut state = state_filled_by(&[]);
+    let (mut other, calls) = (state.clone(), random_calls(&mut random, name));
     for round in 0..3_000 {
-        let entry = entry(&mut random, 1_000 + 20 * round, &calls);
+        let entry = random_entry(&mut random, 1_000 + 20 * round, &calls);
         let (before, applied) = (state.clone(), state.apply(&entry));
         assert_eq!(applied, other.apply(&entry), "{entry:?}");
         if !applied.changes.is_incomplete {
-            super::events::check(&before, &applied.changes.events, &state);
+            super::events::assert_events_explain_diff(&before, &applied.changes.events, &state);
         }
         if round % 40 == 0 {
-            other = rebuilt(&state);
+            other = snapshot_round_trip(&state);
             assert_eq!(other, state);
-            let bytes = state.keyspace().iter().map(counted_bytes).sum::<u64>();
+            let bytes = state.keyspace().iter().map(accounted_bytes).sum::<u64>();
             assert_eq!(state.bytes(), bytes);
         }
     }
-    assert_eq!(state.hash(), other.hash());
+    assert_eq!(state.content_hash(), other.content_hash());
 }

@@ -5,26 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
-use steadfast_codec::types::{Epoch, Key, LogTime, NodeId, Revision, Slot, TtlMs, Value};
-use steadfast_state::entry::eviction::{Eviction, Policy};
-use steadfast_state::entry::increment::{Increment, IncrementError, IncrementResult, TtlPolicy};
-use steadfast_state::entry::membership::Addresses;
-use steadfast_state::entry::meta::{Bootstrap, MetaCommand, Phase, ShardRecord};
-use steadfast_state::entry::reply::{
-    AbortReason, CommandResult, KeyResult, Reply, VersionedValue, WriteResult,
-};
-use steadfast_state::entry::request::{
-    Condition, KeyCommand, Predicate, RequestMode, WriteRequest,
-};
-use steadfast_state::entry::{Command, Entry, codec};
+use steadfast_codec::types::{Key, LogTime, MapEpoch, NodeId, Revision, Slot, TtlMs, Value};
+use steadfast_state::entry::eviction::{EvictionDirective, EvictionPolicy};
+use steadfast_state::entry::increment::{IncrementCommand, IncrementError, IncrementResult, IncrementTtlPolicy};
+use steadfast_state::entry::membership::NodeAddresses;
+use steadfast_state::entry::meta::{GroupPhase, InitialClusterMap, MetaCommand, ShardRecord};
+use steadfast_state::entry::reply::{AbortReason, CommandReply, CommandResult, KeyResult, VersionedValue, WriteResult};
+use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, RequestMode, WriteRequest};
+use steadfast_state::entry::{CommandEntry, LogCommand, codec};
 use steadfast_state::keyspace::KEY_OVERHEAD_BYTES;
-use steadfast_state::machine::content::Loader;
-use steadfast_state::machine::{Growth, State};
+use steadfast_state::machine::content::StateLoader;
+use steadfast_state::machine::{MemoryGrowth, ShardStateMachine};
 
 use crate::codec::any::{
-    any_condition, any_increment, any_meta_command, any_slots, any_transaction, any_value, single,
+    any_condition, any_increment, any_meta_command, any_slots, any_transaction, any_value, single_command,
 };
-use crate::codec::{key, slots};
+use crate::codec::{slot_ranges, test_key};
 
 /// Few keys, so that commands collide; of three slots, so that some are owned and some not.
 const KEYS: [&str; 6] = ["a", "b", "c", "{a}x", "{a}y", "{b}x"];
@@ -33,123 +29,117 @@ const KEYS: [&str; 6] = ["a", "b", "c", "{a}x", "{a}y", "{b}x"];
 const KEYS_OF_A_SLOT: [&str; 3] = ["a", "{a}x", "{a}y"];
 
 fn any_key() -> impl Strategy<Value = Key> {
-    prop::sample::select(&KEYS).prop_map(key)
+    prop::sample::select(&KEYS).prop_map(test_key)
 }
 
-fn any_command() -> impl Strategy<Value = Command> {
+fn any_command() -> impl Strategy<Value = LogCommand> {
     let ttl = prop_oneof![2 => Just(None), 3 => (1..60_u64).prop_map(|ms| Some(TtlMs(ms)))];
-    let owned = prop_oneof![4 => Just(slots(&[(0, Slot::COUNT - 1)])), 1 => any_slots()];
+    let owned = prop_oneof![4 => Just(slot_ranges(&[(0, Slot::COUNT - 1)])), 1 => any_slots()];
     prop_oneof![
         8 => (any_key(), any_value(), ttl, any_condition(0..40_u64))
-            .prop_map(|(key, value, ttl, test)| single(KeyCommand::Put { key, value, ttl }, test)),
+            .prop_map(|(key, value, ttl, test)| single_command(KeyCommand::Put { key, value, ttl }, test)),
         4 => (any_key(), any_condition(0..40_u64))
-            .prop_map(|(key, test)| single(KeyCommand::Delete(key), test)),
+            .prop_map(|(key, test)| single_command(KeyCommand::Delete(key), test)),
         1 => (owned, 0..9_u64)
-            .prop_map(|(slots, epoch)| Command::Own { slots, epoch: Epoch(epoch) }),
-        2 => any_meta_command().prop_map(Command::Meta),
+            .prop_map(|(slots, epoch)| LogCommand::OwnSlots { slots, epoch: MapEpoch(epoch) }),
+        2 => any_meta_command().prop_map(LogCommand::Meta),
         5 => (any_increment(any_key(), 1..60_u64), any_condition(0..40_u64))
-            .prop_map(|(increment, test)| single(KeyCommand::Increment(increment.into()), test)),
+            .prop_map(|(increment, test)| single_command(KeyCommand::Increment(increment.into()), test)),
         5 => any_transaction(
-            prop::sample::select(&KEYS_OF_A_SLOT).prop_map(key).boxed(),
+            prop::sample::select(&KEYS_OF_A_SLOT).prop_map(test_key).boxed(),
             60,
             0..40_u64
         )
-        .prop_map(Command::Write),
+        .prop_map(LogCommand::Write),
     ]
 }
 
 /// A log whose stamps mostly go forward, and whose shard soon owns its keys.
-fn any_log() -> impl Strategy<Value = Vec<Entry>> {
+fn any_log() -> impl Strategy<Value = Vec<CommandEntry>> {
     let entry = (-20..40_i64, 0..3_u32, vec(any_command(), 0..5));
     vec(entry, 0..60).prop_map(|entries| {
-        let all = Command::Own { slots: slots(&[(0, Slot::COUNT - 1)]), epoch: Epoch(1) };
+        let all = LogCommand::OwnSlots { slots: slot_ranges(&[(0, Slot::COUNT - 1)]), epoch: MapEpoch(1) };
         let mut stamp = 1_000_u64;
-        let mut log = vec![Entry {
-            stamp: LogTime(stamp),
-            expired_max: 0,
-            eviction: None,
-            commands: vec![all],
-        }];
+        let mut log = vec![CommandEntry { stamp: LogTime(stamp), expired_max: 0, eviction: None, commands: vec![all] }];
         for (step, expired_max, commands) in entries {
             stamp = stamp.saturating_add_signed(step);
-            log.push(Entry { stamp: LogTime(stamp), expired_max, eviction: None, commands });
+            log.push(CommandEntry { stamp: LogTime(stamp), expired_max, eviction: None, commands });
         }
         log
     })
 }
 
 /// One whose entries also evict.
-fn any_evicting_log() -> impl Strategy<Value = Vec<Entry>> {
-    let policy = proptest::sample::select(Policy::ALL.to_vec());
+fn any_evicting_log() -> impl Strategy<Value = Vec<CommandEntry>> {
+    let policy = proptest::sample::select(EvictionPolicy::ALL.to_vec());
     let eviction = (policy, 0..600_u64, 0..4_u32, vec(any::<u32>(), 0..4));
     (any_log(), vec(eviction, 60)).prop_map(|(mut log, evictions)| {
         for (entry, (policy, bytes_max, keys_max, reads)) in log.iter_mut().zip(evictions) {
-            entry.eviction =
-                Some(Eviction { policy, bytes_max, keys_max, reads, namespace_reads: vec![] });
+            entry.eviction = Some(EvictionDirective { policy, bytes_max, keys_max, reads, namespace_reads: vec![] });
         }
         log
     })
 }
 
-fn replayed(log: &[Entry]) -> State {
-    let mut state = State::default();
+fn replay_log(log: &[CommandEntry]) -> ShardStateMachine {
+    let mut state = ShardStateMachine::default();
     for entry in log {
         state.apply(entry);
     }
     state
 }
 
-fn stream(state: &State) -> Vec<u8> {
-    state.chunks().flatten().collect()
+fn snapshot_bytes(state: &ShardStateMachine) -> Vec<u8> {
+    state.snapshot_chunks().flatten().collect()
 }
 
 /// A reference model of the semantics: no index, no lazy removal, no counting.
 #[derive(Default)]
-struct Plain {
+struct ReferenceStateModel {
     keys: BTreeMap<Key, (Value, u64, Option<u64>)>,
     now: u64,
     applied: u64,
     owned: Vec<std::ops::RangeInclusive<Slot>>,
     epoch: u64,
     version: u64,
-    nodes: Vec<(NodeId, Addresses)>,
+    nodes: Vec<(NodeId, NodeAddresses)>,
     shards: Vec<ShardRecord>,
 }
 
-impl Plain {
-    fn apply(&mut self, entry: &Entry) -> Vec<Reply> {
+impl ReferenceStateModel {
+    fn apply(&mut self, entry: &CommandEntry) -> Vec<CommandReply> {
         self.now = self.now.max(entry.stamp.0);
         let now = self.now;
         self.keys.retain(|_, (_, _, deadline)| deadline.is_none_or(|deadline| now < deadline));
         let replies = entry.commands.iter().map(|command| {
             let result = self.execute(command);
-            Reply { result, applied: Revision(self.applied), log_time: LogTime(now) }
+            CommandReply { result, applied: Revision(self.applied), log_time: LogTime(now) }
         });
         replies.collect()
     }
 
-    fn execute(&mut self, command: &Command) -> CommandResult {
+    fn execute(&mut self, command: &LogCommand) -> CommandResult {
         match command {
-            Command::Write(request) if !self.owns(key_of(request)) => {
-                CommandResult::WrongShard { epoch: Epoch(self.epoch) }
+            LogCommand::Write(request) if !self.owns_key(first_key(request)) => {
+                CommandResult::WrongShard { epoch: MapEpoch(self.epoch) }
             }
-            Command::Write(request) => CommandResult::Write(self.write(request)),
-            Command::Own { slots, epoch } => {
+            LogCommand::Write(request) => CommandResult::Write(self.apply_write(request)),
+            LogCommand::OwnSlots { slots, epoch } => {
                 if self.epoch < epoch.0 {
                     (self.owned, self.epoch) = (slots.clone(), epoch.0);
                 }
-                CommandResult::Owned { epoch: Epoch(self.epoch) }
+                CommandResult::Owned { epoch: MapEpoch(self.epoch) }
             }
-            Command::Meta(command) => {
-                let changed = self.change_map(command);
+            LogCommand::Meta(command) => {
+                let changed = self.apply_meta_command(command);
                 self.version += u64::from(changed);
-                CommandResult::Meta { version: Epoch(self.version), changed }
+                CommandResult::Meta { version: MapEpoch(self.version), changed }
             }
         }
     }
 
-    fn count(&mut self, increment: &Increment) -> Result<IncrementResult, IncrementError> {
-        let Increment { key, by, initial, min, max, life } = increment;
+    fn increment(&mut self, increment: &IncrementCommand) -> Result<IncrementResult, IncrementError> {
+        let IncrementCommand { key, by, initial, min, max, ttl_policy } = increment;
         let before = self.keys.get(key);
         let current = match before {
             None => *initial,
@@ -160,45 +150,42 @@ impl Plain {
             }
         };
         let sum = i128::from(current) + i128::from(*by);
-        let value =
-            i64::try_from(sum).map_err(|_too_large| IncrementError::Overflow { current })?;
+        let value = i64::try_from(sum).map_err(|_too_large| IncrementError::Overflow { current })?;
         if !(min.unwrap_or(i64::MIN)..=max.unwrap_or(i64::MAX)).contains(&value) {
-            return Err(IncrementError::PastBound { current });
+            return Err(IncrementError::OutOfBounds { current });
         }
         let created = before.is_none();
-        let deadline = match life {
-            TtlPolicy::OfCreated(ttl) if created => Some(self.now + ttl.0),
-            TtlPolicy::Renewed(ttl) => Some(self.now + ttl.0),
-            TtlPolicy::Kept | TtlPolicy::OfCreated(_) => {
-                before.and_then(|(_, _, deadline)| *deadline)
-            }
+        let deadline = match ttl_policy {
+            IncrementTtlPolicy::OnCreate(ttl) if created => Some(self.now + ttl.0),
+            IncrementTtlPolicy::Renew(ttl) => Some(self.now + ttl.0),
+            IncrementTtlPolicy::Keep | IncrementTtlPolicy::OnCreate(_) => before.and_then(|(_, _, deadline)| *deadline),
         };
         self.applied += 1;
-        let text = crate::codec::value(&value.to_string());
+        let text = crate::codec::test_value(&value.to_string());
         self.keys.insert(key.clone(), (text, self.applied, deadline));
         Ok(IncrementResult { value, created, deadline: deadline.map(LogTime) })
     }
 
     /// Runs each step as its own command, then gives all one revision, or rolls back.
-    fn write(&mut self, request: &WriteRequest) -> WriteResult {
-        let succeeded = request.conditions.iter().all(|condition| self.holds(condition));
-        let (steps, found_bytes_max) = match &request.mode {
+    fn apply_write(&mut self, request: &WriteRequest) -> WriteResult {
+        let succeeded = request.conditions.iter().all(|condition| self.condition_holds(condition));
+        let (steps, read_bytes_max) = match &request.mode {
             RequestMode::Single if succeeded => (&request.commands[..], 0),
             RequestMode::Single => {
-                let current = self.keys.get(key_of(request)).map(|(_, it, _)| Revision(*it));
+                let current = self.keys.get(first_key(request)).map(|(_, it, _)| Revision(*it));
                 return WriteResult::ConditionFailed { current };
             }
-            RequestMode::Transaction { otherwise, found_bytes_max } => {
-                (if succeeded { &request.commands[..] } else { &otherwise[..] }, *found_bytes_max)
+            RequestMode::Transaction { otherwise, read_bytes_max } => {
+                (if succeeded { &request.commands[..] } else { &otherwise[..] }, *read_bytes_max)
             }
             RequestMode::Batch(_) => unreachable!("scripts say what these do"),
         };
         let (keys, applied) = (self.keys.clone(), self.applied);
         let (mut results, mut found_bytes) = (vec![], 0);
         for (step, it) in steps.iter().enumerate() {
-            let result = self.take(it, applied + 1, &mut found_bytes).and_then(|result| {
-                let fits = found_bytes <= u64::from(found_bytes_max);
-                if fits { Ok(result) } else { Err(AbortReason::TooMuchFound) }
+            let result = self.run_step(it, applied + 1, &mut found_bytes).and_then(|result| {
+                let fits = found_bytes <= u64::from(read_bytes_max);
+                if fits { Ok(result) } else { Err(AbortReason::ReadTooLarge) }
             });
             match result {
                 Ok(result) => results.push(result),
@@ -215,21 +202,14 @@ impl Plain {
         WriteResult::Executed { succeeded, changed, results: results.into() }
     }
 
-    fn take(
-        &mut self,
-        step: &KeyCommand,
-        revision: u64,
-        found_bytes: &mut u64,
-    ) -> Result<KeyResult, AbortReason> {
+    fn run_step(&mut self, step: &KeyCommand, revision: u64, found_bytes: &mut u64) -> Result<KeyResult, AbortReason> {
         let key = step.key().expect("it is no call");
         let result = match step {
-            KeyCommand::Get(_) => {
-                KeyResult::Found(self.keys.get(key).map(|(value, it, deadline)| {
-                    *found_bytes += value.as_bytes().len() as u64;
-                    let deadline = deadline.map(LogTime);
-                    VersionedValue { value: value.clone(), revision: Revision(*it), deadline }
-                }))
-            }
+            KeyCommand::Get(_) => KeyResult::Found(self.keys.get(key).map(|(value, it, deadline)| {
+                *found_bytes += value.as_bytes().len() as u64;
+                let deadline = deadline.map(LogTime);
+                VersionedValue { value: value.clone(), revision: Revision(*it), deadline }
+            })),
             KeyCommand::Put { value, ttl, .. } => {
                 self.applied += 1;
                 let deadline = ttl.map(|ttl| self.now + ttl.0);
@@ -244,7 +224,7 @@ impl Plain {
             }
             KeyCommand::Call(_) => unreachable!("scripts say what these do"),
             KeyCommand::Increment(increment) => {
-                KeyResult::Incremented(self.count(increment).map_err(AbortReason::Increment)?)
+                KeyResult::Incremented(self.increment(increment).map_err(AbortReason::Increment)?)
             }
         };
         if !matches!(step, KeyCommand::Get(_))
@@ -255,10 +235,10 @@ impl Plain {
         Ok(result)
     }
 
-    fn change_map(&mut self, command: &MetaCommand) -> bool {
+    fn apply_meta_command(&mut self, command: &MetaCommand) -> bool {
         let (nodes, shards) = (self.nodes.clone(), self.shards.clone());
         match command {
-            MetaCommand::Bootstrap(Bootstrap { nodes, shards, .. }) if self.version == 0 => {
+            MetaCommand::Bootstrap(InitialClusterMap { nodes, shards, .. }) if self.version == 0 => {
                 (self.nodes, self.shards) = (nodes.clone(), shards.clone());
                 return true;
             }
@@ -266,15 +246,15 @@ impl Plain {
             MetaCommand::Activate { group, epoch } => {
                 for record in &mut self.shards {
                     if (record.group, record.epoch) == (*group, *epoch) {
-                        record.phase = Phase::Active;
+                        record.phase = GroupPhase::Active;
                     }
                 }
             }
-            MetaCommand::Zone { .. }
+            MetaCommand::SetZone { .. }
             | MetaCommand::Joined { .. }
-            | MetaCommand::Changed { .. }
+            | MetaCommand::MembershipChanged { .. }
             | MetaCommand::Release(_)
-            | MetaCommand::Evict(_)
+            | MetaCommand::SetEvictionPolicy(_)
             | MetaCommand::Users(_)
             | MetaCommand::Libraries(_)
             | MetaCommand::Namespaces(_)
@@ -288,11 +268,11 @@ impl Plain {
         (nodes, shards) != (self.nodes.clone(), self.shards.clone())
     }
 
-    fn owns(&self, key: &Key) -> bool {
-        self.owned.iter().any(|range| range.contains(&Slot::of(key)))
+    fn owns_key(&self, key: &Key) -> bool {
+        self.owned.iter().any(|range| range.contains(&Slot::for_key(key)))
     }
 
-    fn holds(&self, Condition { key, predicate }: &Condition) -> bool {
+    fn condition_holds(&self, Condition { key, predicate }: &Condition) -> bool {
         let found = self.keys.get(key);
         match predicate {
             Predicate::Absent => found.is_none(),
@@ -305,21 +285,21 @@ impl Plain {
 }
 
 /// Returns one of a request's keys, which are all in one slot.
-fn key_of(request: &WriteRequest) -> &Key {
+fn first_key(request: &WriteRequest) -> &Key {
     let tested = request.conditions.first().map(|condition| &condition.key);
     tested.or_else(|| request.all_commands().next()?.key()).expect("it has one")
 }
 
 /// Whether the model covers a command. Changes of the map's nodes are covered by scripts.
-fn is_in_plain_words(command: &Command) -> bool {
+fn is_covered_by_model(command: &LogCommand) -> bool {
     !matches!(
         command,
-        Command::Meta(
-            MetaCommand::Zone { .. }
+        LogCommand::Meta(
+            MetaCommand::SetZone { .. }
                 | MetaCommand::Joined { .. }
-                | MetaCommand::Changed { .. }
+                | MetaCommand::MembershipChanged { .. }
                 | MetaCommand::Release(_)
-                | MetaCommand::Evict(_)
+                | MetaCommand::SetEvictionPolicy(_)
                 | MetaCommand::Users(_)
                 | MetaCommand::Libraries(_)
                 | MetaCommand::Namespaces(_)
@@ -329,35 +309,32 @@ fn is_in_plain_words(command: &Command) -> bool {
 }
 
 /// Returns the keys that a command stored something under, each once.
-fn keys_written(command: &Command, result: &CommandResult) -> BTreeSet<Key> {
-    let (
-        Command::Write(request),
-        CommandResult::Write(WriteResult::Executed { succeeded, results, .. }),
-    ) = (command, result)
+fn keys_written(command: &LogCommand, result: &CommandResult) -> BTreeSet<Key> {
+    let (LogCommand::Write(request), CommandResult::Write(WriteResult::Executed { succeeded, results, .. })) =
+        (command, result)
     else {
         return BTreeSet::new();
     };
     let steps = request.all_commands().skip(if *succeeded { 0 } else { request.commands.len() });
-    let writes =
-        |step: &&KeyCommand| matches!(step, KeyCommand::Put { .. } | KeyCommand::Increment(_));
+    let writes = |step: &&KeyCommand| matches!(step, KeyCommand::Put { .. } | KeyCommand::Increment(_));
     steps.take(results.len()).filter(writes).filter_map(KeyCommand::key).cloned().collect()
 }
 
 /// Checks the state's own invariants, from nothing but what is stored.
-fn check_invariants(state: &State) -> Result<(), TestCaseError> {
+fn check_invariants(state: &ShardStateMachine) -> Result<(), TestCaseError> {
     let mut deadlines = vec![];
     let (mut bytes, mut expiring_bytes) = (0, 0);
     for stored in state.keyspace().iter() {
-        let value_bytes = stored.plain().expect("a value").value_bytes().len();
+        let value_bytes = stored.as_string().expect("a value").value_bytes().len();
         let counted = (stored.key().len() + value_bytes) as u64 + KEY_OVERHEAD_BYTES;
         bytes += counted;
         expiring_bytes += if stored.deadline().is_some() { counted } else { 0 };
         deadlines.extend(stored.deadline().map(|_| stored));
-        prop_assert!(stored.revision() <= state.applied());
+        prop_assert!(stored.revision() <= state.revision());
     }
     deadlines.sort_by_key(|stored| (stored.deadline(), stored.key()));
     prop_assert_eq!((state.bytes(), state.expiring_bytes()), (bytes, expiring_bytes));
-    prop_assert!(state.keyspace().by_deadline().eq(deadlines));
+    prop_assert!(state.keyspace().iter_by_deadline().eq(deadlines));
     Ok(())
 }
 
@@ -368,44 +345,43 @@ proptest! {
     /// A replica rebuilt from a snapshot taken anywhere, plus the rest of the log, equals one that
     /// applied the whole log: invariant 3 of the design.
     #[test]
-    fn snapshot_plus_tail_is_the_log(
+    fn snapshot_plus_log_tail_equals_full_replay(
         log in prop_oneof![any_log(), any_evicting_log()],
         cut in any::<Index>(),
         piece in 1..200_usize,
     ) {
         let (head, tail) = log.split_at(cut.index(log.len() + 1));
-        let mut loader = Loader::default();
-        for bytes in stream(&replayed(head)).chunks(piece) {
+        let mut loader = StateLoader::default();
+        for bytes in snapshot_bytes(&replay_log(head)).chunks(piece) {
             loader.feed(bytes).expect("the stream is whole");
         }
         let mut rebuilt = loader.finish().expect("the stream is whole");
-        prop_assert_eq!(&rebuilt, &replayed(head));
+        prop_assert_eq!(&rebuilt, &replay_log(head));
         let replies: Vec<_> = tail.iter().map(|entry| rebuilt.apply(entry)).collect();
 
-        let mut whole = replayed(head);
+        let mut whole = replay_log(head);
         let expected: Vec<_> = tail.iter().map(|entry| whole.apply(entry)).collect();
         prop_assert_eq!(&replies, &expected);
         prop_assert_eq!(&rebuilt, &whole);
-        prop_assert_eq!(stream(&rebuilt), stream(&whole));
-        prop_assert_eq!(rebuilt.hash(), whole.hash());
+        prop_assert_eq!(snapshot_bytes(&rebuilt), snapshot_bytes(&whole));
+        prop_assert_eq!(rebuilt.content_hash(), whole.content_hash());
     }
 
-    /// Replies and reads match the model.
     #[test]
-    fn the_state_does_what_the_plain_words_say(mut log in any_log()) {
-        log.iter_mut().for_each(|entry| entry.commands.retain(is_in_plain_words));
-        let (mut state, mut plain) = (State::default(), Plain::default());
+    fn state_matches_the_reference_model(mut log in any_log()) {
+        log.iter_mut().for_each(|entry| entry.commands.retain(is_covered_by_model));
+        let (mut state, mut plain) = (ShardStateMachine::default(), ReferenceStateModel::default());
         for entry in &log {
             prop_assert_eq!(state.apply(entry).replies, plain.apply(entry));
-            let nodes = state.meta().nodes().iter();
+            let nodes = state.cluster_map().nodes().iter();
             prop_assert!(nodes.map(|(node, it)| (*node, it.addresses.clone())).eq(plain.nodes.clone()));
-            prop_assert!(state.meta().shards().values().eq(&plain.shards));
-            for key in KEYS.map(key) {
+            prop_assert!(state.cluster_map().shards().values().eq(&plain.shards));
+            for key in KEYS.map(test_key) {
                 let found = state.get(&key);
-                prop_assert_eq!(found.is_ok(), plain.owns(&key));
+                prop_assert_eq!(found.is_ok(), plain.owns_key(&key));
                 let Ok(found) = found else { continue };
                 let found = found.map(|stored| {
-                    let value = stored.plain().expect("a value").value();
+                    let value = stored.as_string().expect("a value").value();
                     (value, stored.revision().0, stored.deadline().map(|at| at.0))
                 });
                 prop_assert_eq!(found.as_ref(), plain.keys.get(&key));
@@ -413,10 +389,9 @@ proptest! {
         }
     }
 
-    /// The index of deadlines and the count of bytes follow from what is stored.
     #[test]
-    fn index_and_count_are_those_of_the_keys(log in prop_oneof![any_log(), any_evicting_log()]) {
-        let mut state = State::default();
+    fn deadline_index_and_byte_count_match_the_keys(log in prop_oneof![any_log(), any_evicting_log()]) {
+        let mut state = ShardStateMachine::default();
         for entry in &log {
             state.apply(entry);
             check_invariants(&state)?;
@@ -426,19 +401,19 @@ proptest! {
     /// The growth checked against the memory limit is what a command then adds, except for a few
     /// digits of an existing number.
     #[test]
-    fn growth_is_what_a_command_adds(log in any_log()) {
-        let mut state = State::default();
+    fn estimated_growth_matches_actual_growth(log in any_log()) {
+        let mut state = ShardStateMachine::default();
         for entry in &log {
-            state.apply(&Entry { commands: vec![], ..entry.clone() });
+            state.apply(&CommandEntry { commands: vec![], ..entry.clone() });
             for command in &entry.commands {
-                let (Growth { bytes: growth, key_bytes }, before) =
-                    (state.growth(command), state.bytes());
-                prop_assert!(growth <= State::growth_max(command));
+                let (MemoryGrowth { bytes: growth, key_bytes }, before) =
+                    (state.estimate_growth(command), state.bytes());
+                prop_assert!(growth <= ShardStateMachine::growth_max(command));
                 prop_assert!(key_bytes <= state.key_bytes_max(command));
                 let commands = vec![command.clone()];
-                state.apply(&Entry { stamp: entry.stamp, expired_max: 0, eviction: None, commands });
+                state.apply(&CommandEntry { stamp: entry.stamp, expired_max: 0, eviction: None, commands });
                 let grown = state.bytes().saturating_sub(before);
-                let single = command.request().filter(|it| it.mode == RequestMode::Single);
+                let single = command.as_write_request().filter(|it| it.mode == RequestMode::Single);
                 let counts = single.is_some_and(|it| matches!(it.commands[0], KeyCommand::Increment(_)));
                 let digits = if counts { 19 } else { 0 };
                 prop_assert!((growth..=growth + digits).contains(&grown), "{growth}, not {grown}");
@@ -450,13 +425,13 @@ proptest! {
     /// not return.
     #[test]
     fn time_and_revisions_only_grow(log in any_log()) {
-        let mut state = State::default();
+        let mut state = ShardStateMachine::default();
         let mut newest = BTreeMap::new();
         for entry in &log {
             let before = state.clone();
             let replies = state.apply(entry).replies;
             prop_assert!(before.now() <= state.now());
-            prop_assert!(before.applied() <= state.applied());
+            prop_assert!(before.revision() <= state.revision());
             prop_assert!(replies.is_sorted_by_key(|reply| (reply.applied, reply.log_time)));
 
             let mut written = vec![];
@@ -467,7 +442,7 @@ proptest! {
                     written.push(key);
                 }
             }
-            for key in KEYS.map(key) {
+            for key in KEYS.map(test_key) {
                 if before.keyspace().get(&key).is_none() && !written.contains(&key) {
                     prop_assert!(state.keyspace().get(&key).is_none(), "{key:?} returned");
                 }
@@ -475,29 +450,27 @@ proptest! {
         }
     }
 
-    /// A clone is a view of its moment, whatever becomes of the state.
     #[test]
-    fn a_clone_stays_as_it_was(log in prop_oneof![any_log(), any_evicting_log()], cut in any::<Index>()) {
+    fn a_clone_is_unaffected_by_later_writes(log in prop_oneof![any_log(), any_evicting_log()], cut in any::<Index>()) {
         let (head, tail) = log.split_at(cut.index(log.len() + 1));
-        let mut state = replayed(head);
+        let mut state = replay_log(head);
         let view = state.clone();
-        let before = stream(&view);
+        let before = snapshot_bytes(&view);
         for entry in tail {
             state.apply(entry);
         }
-        prop_assert_eq!(stream(&view), before);
+        prop_assert_eq!(snapshot_bytes(&view), before);
     }
 
-    /// How commands are spread over entries of one time makes no difference.
     #[test]
-    fn an_entry_of_many_commands_is_many_entries(log in any_log()) {
-        let (mut together, mut apart) = (State::default(), State::default());
+    fn batching_commands_into_entries_changes_no_result(log in any_log()) {
+        let (mut together, mut apart) = (ShardStateMachine::default(), ShardStateMachine::default());
         for entry in &log {
             let replies = together.apply(entry).replies;
-            apart.apply(&Entry { commands: vec![], ..entry.clone() });
+            apart.apply(&CommandEntry { commands: vec![], ..entry.clone() });
             let single = entry.commands.iter().flat_map(|command| {
                 let commands = vec![command.clone()];
-                apart.apply(&Entry { stamp: entry.stamp, expired_max: 0, eviction: None, commands }).replies
+                apart.apply(&CommandEntry { stamp: entry.stamp, expired_max: 0, eviction: None, commands }).replies
             });
             prop_assert_eq!(replies, single.collect::<Vec<_>>());
             prop_assert_eq!(&together, &apart);
@@ -506,11 +479,11 @@ proptest! {
 
     /// What the state keeps pins no buffer that an entry came in.
     #[test]
-    fn the_state_keeps_copies(log in any_log()) {
-        let mut state = State::default();
+    fn state_retains_no_entry_buffers(log in any_log()) {
+        let mut state = ShardStateMachine::default();
         for entry in &log {
-            let bytes = codec::encode(entry);
-            state.apply(&codec::decode(&bytes).expect("it was just encoded"));
+            let bytes = codec::encode_entry(entry);
+            state.apply(&codec::decode_entry(&bytes).expect("it was just encoded"));
             prop_assert!(bytes.is_unique());
         }
     }

@@ -1,26 +1,24 @@
 //! Removing many keys or members at once.
 
 use steadfast_codec::limits::QUICK_STEPS_MAX;
-use steadfast_codec::types::Release;
-use steadfast_state::entry::call::Output;
-use steadfast_state::machine::State;
+use steadfast_codec::types::ReleaseVersion;
+use steadfast_state::entry::call::CallReply;
+use steadfast_state::machine::ShardStateMachine;
 
-use super::operations::{filled_by, rebuilt};
-use super::transactions::{apply, batch, entry, with_options};
+use super::operations::{snapshot_round_trip, state_filled_by};
+use super::transactions::{apply_batch, batch_entry, parse_batch, with_batch_options};
 
-fn run(state: &mut State, commands: &str) -> Output {
-    let batch = with_options(batch(commands), |it| it.output_bytes_max = 1 << 22);
-    apply(state, batch).0.expect("nothing is watched").pop().expect("a reply")
+fn run_commands(state: &mut ShardStateMachine, commands: &str) -> CallReply {
+    let batch = with_batch_options(parse_batch(commands), |it| it.output_bytes_max = 1 << 22);
+    apply_batch(state, batch).0.expect("nothing is watched").pop().expect("a reply")
 }
 
 #[test]
-fn a_prefix_goes_in_one_step_and_leaves_the_indexes_whole() {
-    let mut before = filled_by(&[]);
-    for (prefix, number) in
-        ["a", "b", "b\u{ff}", "c"].iter().flat_map(|it| (0..150).map(move |n| (it, n)))
-    {
+fn prefix_delete_is_one_step_and_keeps_indexes_consistent() {
+    let mut before = state_filled_by(&[]);
+    for (prefix, number) in ["a", "b", "b\u{ff}", "c"].iter().flat_map(|it| (0..150).map(move |n| (it, n))) {
         let key = format!("{prefix}{number}");
-        run(
+        run_commands(
             &mut before,
             &match number % 3 {
                 0 => format!("SET {key} v"),
@@ -31,62 +29,55 @@ fn a_prefix_goes_in_one_step_and_leaves_the_indexes_whole() {
     }
     for (prefix, count) in [("", 600), ("a", 150), ("b", 300), ("b\u{ff}", 150), ("c1", 61)] {
         let mut state = before.clone();
-        let (outputs, applied) = apply(&mut state, batch(&format!("DELPREFIX {prefix} 20 ALL")));
-        assert_eq!(
-            outputs,
-            Some(vec![Output::List(vec![Output::Integer(count), Output::Integer(0)])])
-        );
-        assert!(applied.changes.is_incomplete && before.applied() < state.applied());
+        let (outputs, applied) = apply_batch(&mut state, parse_batch(&format!("DELPREFIX {prefix} 20 ALL")));
+        assert_eq!(outputs, Some(vec![CallReply::List(vec![CallReply::Integer(count), CallReply::Integer(0)])]));
+        assert!(applied.changes.is_incomplete && before.revision() < state.revision());
         let kept = before.keyspace().iter().filter(|it| !it.key().starts_with(prefix.as_bytes()));
         assert!(state.keyspace().iter().eq(kept));
         // A snapshot has only the keys: the rest is derived anew.
-        assert_eq!(rebuilt(&state), state);
+        assert_eq!(snapshot_round_trip(&state), state);
     }
-    let (_, few) = apply(&mut before, batch("DELPREFIX c14 20 ALL"));
+    let (_, few) = apply_batch(&mut before, parse_batch("DELPREFIX c14 20 ALL"));
     assert_eq!((few.changes.events.len(), few.changes.is_incomplete), (11, false));
 }
 
 #[test]
-fn a_range_of_members_goes_as_if_one_by_one() {
-    let members = |range: std::ops::Range<usize>| {
-        range.map(|n| format!(" {} m{n:04}", n / 7)).collect::<String>()
-    };
-    let mut before = filled_by(&[]);
-    run(&mut before, &format!("ZADD z{}", members(0..3_000)));
+fn range_removal_equals_removing_members_one_by_one() {
+    let members = |range: std::ops::Range<usize>| range.map(|n| format!(" {} m{n:04}", n / 7)).collect::<String>();
+    let mut before = state_filled_by(&[]);
+    run_commands(&mut before, &format!("ZADD z{}", members(0..3_000)));
     for (first, last) in [(5, 40), (10, 2_980), (0, 2_998), (1_003, 2_004), (0, 1_500)] {
-        let (mut state, mut expected) = (before.clone(), filled_by(&[]));
-        let removed = run(&mut state, &format!("ZREMRANGEBYRANK z {first} {last}"));
-        assert_eq!(removed, Output::count(last + 1 - first));
-        run(&mut expected, &format!("ZADD z{}{}", members(0..first), members(last + 1..3_000)));
-        let content = |state: &State| state.keyspace().iter().next().map(|it| it.content());
+        let (mut state, mut expected) = (before.clone(), state_filled_by(&[]));
+        let removed = run_commands(&mut state, &format!("ZREMRANGEBYRANK z {first} {last}"));
+        assert_eq!(removed, CallReply::from_count(last + 1 - first));
+        run_commands(&mut expected, &format!("ZADD z{}{}", members(0..first), members(last + 1..3_000)));
+        let content = |state: &ShardStateMachine| state.keyspace().iter().next().map(|it| it.content());
         assert!(content(&state) == content(&expected), "{first} to {last}");
         assert_eq!(state.bytes(), expected.bytes());
     }
 }
 
 #[test]
-fn ranges_of_members_are_limited_only_by_the_rules_of_0_2() {
-    let mut state = filled_by(&[]);
+fn range_removal_is_limited_only_under_0_2_rules() {
+    let mut state = state_filled_by(&[]);
     let members: String = (0..20).map(|n| format!(" {n} {n}")).collect();
-    let old = |commands: &str| with_options(batch(commands), |it| it.release = Release::V0_2);
-    apply(&mut state, old(&format!("ZADD z{members}")));
-    let (outputs, _) = apply(&mut state, old("ZREMRANGEBYRANK z 0 -1"));
-    assert!(matches!(outputs.as_deref(), Some([Output::Failed(_)])));
-    assert_eq!(run(&mut state, "ZREMRANGEBYRANK z 0 -1"), Output::Integer(20));
+    let old = |commands: &str| with_batch_options(parse_batch(commands), |it| it.release = ReleaseVersion::V0_2);
+    apply_batch(&mut state, old(&format!("ZADD z{members}")));
+    let (outputs, _) = apply_batch(&mut state, old("ZREMRANGEBYRANK z 0 -1"));
+    assert!(matches!(outputs.as_deref(), Some([CallReply::Failed(_)])));
+    assert_eq!(run_commands(&mut state, "ZREMRANGEBYRANK z 0 -1"), CallReply::Integer(20));
 }
 
 #[test]
 fn writes_that_may_visit_a_large_key_count_as_slow() {
-    let mut state = filled_by(&[]);
+    let mut state = state_filled_by(&[]);
     let members: String = (0..12_000).map(|n| format!(" {n} {n}")).collect();
-    run(&mut state, &format!("ZADD large{members} | ZADD small 1 a"));
-    let is_slow = |commands: &str| QUICK_STEPS_MAX < state.steps(&entry(&state, batch(commands)));
+    run_commands(&mut state, &format!("ZADD large{members} | ZADD small 1 a"));
+    let is_slow = |commands: &str| QUICK_STEPS_MAX < state.estimate_steps(&batch_entry(&state, parse_batch(commands)));
     for slow in ["ZREMRANGEBYSCORE large 0 9", "ZPOPMIN large 9000", "RENAME large a", "LCS a b"] {
         assert!(is_slow(slow), "{slow}");
     }
     assert!(is_slow(&["SETBIT a 8000000 1"; 100].join(" | ")));
-    assert!(!is_slow(
-        "ZADD large 1 a | EXPIRE large 9 | ZPOPMIN large | ZREMRANGEBYRANK small 0 9"
-    ));
+    assert!(!is_slow("ZADD large 1 a | EXPIRE large 9 | ZPOPMIN large | ZREMRANGEBYRANK small 0 9"));
     assert!(!is_slow(&["SET a 1 EX 9"; 1_000].join(" | ")));
 }

@@ -15,86 +15,82 @@ use bytes::{Bytes, BytesMut};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use steadfast_codec::types::{LogTime, Release, Revision};
-use steadfast_codec::{Decode, Encode, Sink, Source, limits};
+use steadfast_codec::types::{LogTime, ReleaseVersion, Revision};
+use steadfast_codec::{ByteSink, ByteSource, Decode, Encode, limits};
 use steadfast_state::commands;
-use steadfast_state::entry::call::Call;
-use steadfast_state::entry::request::{
-    BatchOptions, Condition, Predicate, RequestMode, WriteRequest,
-};
-use steadfast_state::entry::{Command, Entry, codec};
-use steadfast_state::machine::{Applied, State};
+use steadfast_state::entry::call::RedisCall;
+use steadfast_state::entry::request::{BatchOptions, Condition, Predicate, RequestMode, WriteRequest};
+use steadfast_state::entry::{CommandEntry, LogCommand, codec};
+use steadfast_state::machine::{ApplyOutcome, ShardStateMachine};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::codec::{key, reply_bytes, unhex};
-use super::operations::{FILLS, calls, fill, filled_by, run};
+use super::codec::{encode_legacy_reply, test_key, unhex};
+use super::operations::{FILLS, call_for_key, random_calls, run_call, state_filled_by};
 
 /// Every release that logs operations.
-const RELEASED: [Release; 1] = [Release::V0_2];
+const RELEASED: [ReleaseVersion; 1] = [ReleaseVersion::V0_2];
 
-fn path(release: Release) -> PathBuf {
+fn fixture_path(release: ReleaseVersion) -> PathBuf {
     format!("{}/tests/released/{release}.log", env!("CARGO_MANIFEST_DIR")).into()
 }
 
-fn digest(applied: &Applied, state: &State) -> u64 {
+fn result_digest(applied: &ApplyOutcome, state: &ShardStateMachine) -> u64 {
     let mut out = BytesMut::new();
     let mode = RequestMode::Batch(BatchOptions::default());
-    out.len16(applied.replies.len());
-    applied.replies.iter().for_each(|reply| out.raw(&reply_bytes(reply, &mode)));
+    out.put_len16(applied.replies.len());
+    applied.replies.iter().for_each(|reply| out.put_raw(&encode_legacy_reply(reply, &mode)));
     for event in &applied.changes.events {
         (&event.key, event.revision).put(&mut out);
-        out.raw(event.operation.as_bytes());
+        out.put_raw(event.operation.as_bytes());
     }
-    out.raw(&state.hash().to_be_bytes());
+    out.put_raw(&state.content_hash().to_be_bytes());
     xxh3_64(&out)
 }
 
 /// Returns a batch that gives a call's keys a type that suits it, makes the call, and writes once more.
-fn batch(call: Call, states: &[State], random: &mut StdRng) -> WriteRequest {
-    let suits = |at: &usize| !run(&states[*at], &call).1.starts_with("WRONGTYPE");
+fn batch_around_call(call: RedisCall, states: &[ShardStateMachine], random: &mut StdRng) -> WriteRequest {
+    let suits = |at: &usize| !run_call(&states[*at], &call).1.starts_with("WRONGTYPE");
     let suitable: Vec<_> = (1..FILLS.len()).filter(suits).collect();
     let commands = suitable.choose(random).map_or(&[][..], |at| FILLS[*at]);
     let mut calls = Vec::new();
     for key in call.keys() {
         let key = str::from_utf8(key).expect("the keys are letters");
-        calls.extend(["DEL _"].iter().chain(commands).map(|command| fill(command, key)));
+        calls.extend(["DEL _"].iter().chain(commands).map(|command| call_for_key(command, key)));
     }
-    calls.extend([call, fill("INCR _", "last")]);
+    calls.extend([call, call_for_key("INCR _", "last")]);
     // Some run into the limits of their batch.
-    let (output_bytes_max, visits_max) =
-        if random.random_ratio(1, 5) { (70, 1) } else { (4 << 20, 1_000) };
-    let (release, seed) = (Release::LATEST, random.random());
-    let options =
-        BatchOptions { release, output_bytes_max, visits_max, seed, ..Default::default() };
+    let (output_bytes_max, visits_max) = if random.random_ratio(1, 5) { (70, 1) } else { (4 << 20, 1_000) };
+    let (release, seed) = (ReleaseVersion::LATEST, random.random());
+    let options = BatchOptions { release, output_bytes_max, visits_max, seed, ..Default::default() };
     WriteRequest::batch(Vec::new(), calls, options)
 }
 
-fn record() {
-    let (mut random, states) = (StdRng::seed_from_u64(1), FILLS.map(filled_by));
-    let (mut state, mut log) = (filled_by(&[]), BytesMut::new());
-    let logged = calls(&mut random, "").into_iter().filter(|call| call.script().is_none());
+fn record_fixture() {
+    let (mut random, states) = (StdRng::seed_from_u64(1), FILLS.map(state_filled_by));
+    let (mut state, mut log) = (state_filled_by(&[]), BytesMut::new());
+    let logged = random_calls(&mut random, "").into_iter().filter(|call| call.as_script().is_none());
     for (call, step) in logged.step_by(2).zip(0..) {
-        let commands = vec![Command::Write(batch(call, &states, &mut random))];
+        let commands = vec![LogCommand::Write(batch_around_call(call, &states, &mut random))];
         let stamp = LogTime(1_800_000_000_000 + 700 * step);
-        let entry = Entry { stamp, expired_max: 2, eviction: None, commands };
-        (codec::encode(&entry), digest(&state.apply(&entry), &state)).put(&mut log);
+        let entry = CommandEntry { stamp, expired_max: 2, eviction: None, commands };
+        (codec::encode_entry(&entry), result_digest(&state.apply(&entry), &state)).put(&mut log);
     }
-    fs::write(path(Release::LATEST), log).expect("the folder is writable");
+    fs::write(fixture_path(ReleaseVersion::LATEST), log).expect("the folder is writable");
 }
 
 #[test]
 fn released_entries_replay_with_their_results() {
     if std::env::var_os("STEADFAST_TEST_RECORD").is_some() {
-        record();
+        record_fixture();
     }
     for release in RELEASED {
-        let mut log = Bytes::from(fs::read(path(release)).expect("each release has a log"));
-        let (mut state, mut entries) = (filled_by(&[]), 0);
+        let mut log = Bytes::from(fs::read(fixture_path(release)).expect("each release has a log"));
+        let (mut state, mut entries) = (state_filled_by(&[]), 0);
         while !log.is_empty() {
             let (entry, expected): (Bytes, u64) = log.read().expect("a whole record");
-            let entry = codec::decode(&entry).expect("a released entry");
+            let entry = codec::decode_entry(&entry).expect("a released entry");
             let applied = state.apply(&entry);
-            assert_eq!(digest(&applied, &state), expected, "{release}: {entry:?}: {applied:?}");
+            assert_eq!(result_digest(&applied, &state), expected, "{release}: {entry:?}: {applied:?}");
             entries += 1;
         }
         assert!(900 < entries, "only {entries} entries of {release}");
@@ -103,53 +99,49 @@ fn released_entries_replay_with_their_results() {
 
 #[test]
 fn a_later_option_is_refused_until_all_nodes_have_it() {
-    let check = |command, release| commands::check(&fill(command, "_"), release).map(drop);
-    assert_eq!(check("DELPREFIX a 9", Release::V0_2), Ok(()));
-    assert_eq!(check("DELPREFIX a 9 ALL", Release::V0_3), Ok(()));
-    let refused = check("DELPREFIX a 9 ALL", Release::V0_2).unwrap_err().to_string();
+    let check = |command, release| commands::validate_call(&call_for_key(command, "_"), release).map(drop);
+    assert_eq!(check("DELPREFIX a 9", ReleaseVersion::V0_2), Ok(()));
+    assert_eq!(check("DELPREFIX a 9 ALL", ReleaseVersion::V0_3), Ok(()));
+    let refused = check("DELPREFIX a 9 ALL", ReleaseVersion::V0_2).unwrap_err().to_string();
     assert!(refused.contains("needs release 0.3 on all nodes"), "{refused}");
 }
 
 #[test]
 fn the_latest_release_is_that_of_the_build() {
-    assert_eq!(Release::of(env!("CARGO_PKG_VERSION")), Some(Release::LATEST));
+    assert_eq!(ReleaseVersion::parse(env!("CARGO_PKG_VERSION")), Some(ReleaseVersion::LATEST));
 }
 
 /// These bytes are on users' disks. If they change, add a version; never edit them.
 #[test]
-fn batches_and_snapshots_of_0_3_keep_their_bytes() {
+fn batch_and_snapshot_encodings_of_0_3_are_stable() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let (release, output_bytes_max) = (Release::V0_3, 99);
-    let options =
-        BatchOptions { release, is_transaction: true, output_bytes_max, ..Default::default() };
-    let batch = WriteRequest::batch(Vec::new(), [fill("SET k v", ""), fill("DEL k", "")], options);
+    let (release, output_bytes_max) = (ReleaseVersion::V0_3, 99);
+    let options = BatchOptions { release, is_transaction: true, output_bytes_max, ..Default::default() };
+    let batch = WriteRequest::batch(Vec::new(), [call_for_key("SET k v", ""), call_for_key("DEL k", "")], options);
     let golden = "400000000063000000000000000000000000000200120002000000016b000000017600250001000000016b00\
         0000030100010000000000000007";
     // These bytes have a `since` without a watched key, which means nothing.
-    assert_eq!(
-        Command::from_bytes(unhex(&format!("07{golden}"))),
-        Ok(Command::Write(batch.clone()))
-    );
+    assert_eq!(LogCommand::from_bytes(unhex(&format!("07{golden}"))), Ok(LogCommand::Write(batch.clone())));
     let predicate = Predicate::Unchanged { revision: Revision(5), since: Some(Revision(7)) };
-    let conditions = vec![Condition { key: key("k"), predicate }];
-    let watching = Command::Write(WriteRequest { conditions, ..batch.clone() });
+    let conditions = vec![Condition { key: test_key("k"), predicate }];
+    let watching = LogCommand::Write(WriteRequest { conditions, ..batch.clone() });
     let golden = unhex(&format!("07 4001 0001 6b 0000000000000005 {}", &golden[4..]));
     assert_eq!(watching.to_bytes(), golden);
-    assert_eq!(Command::from_bytes(golden), Ok(watching));
-    let mut state = filled_by(&[]);
-    super::transactions::apply(&mut state, batch);
+    assert_eq!(LogCommand::from_bytes(golden), Ok(watching));
+    let mut state = state_filled_by(&[]);
+    super::transactions::apply_batch(&mut state, batch);
     let content = "08000000000000000100000000000000020000000000000001000100003fff00000000000000000000000000\
         0000000000000000000000000000000000000000000000000000000100000000000000000000000000000000\
         0000000000000000000000000000000000000000000000000000000000000000000000000000000000000000\
         0000000000000000000000000000000000000000000000000300000000000000000001001d00000000000000\
         000001a921e3700000000000000001";
-    assert_eq!(hex(&state.chunks().collect::<Vec<_>>().concat()), content);
+    assert_eq!(hex(&state.snapshot_chunks().collect::<Vec<_>>().concat()), content);
 }
 
 /// Apply reads these, and no entry carries them. To change one, keep the old value for earlier releases: see
-/// `Edit::release`.
+/// `WriteView::release`.
 #[test]
-fn limits_of_apply_are_as_released() {
+fn apply_limits_match_the_released_values() {
     let limits = [limits::KEY_BYTES_MAX, limits::VALUE_BYTES_MAX, limits::SCAN_PAGE_BYTES_MAX];
     assert_eq!(limits, [1 << 10, 1 << 20, 4 << 20]);
     assert_eq!((limits::SCAN_VISITS_MAX, limits::LEASE_MS_MAX), (8_192, 3_600_000));

@@ -34,28 +34,26 @@ use std::path::Path;
 use bytes::Bytes;
 use goldenscript::{ArgumentConsumer, Block, Context, Runner};
 use steadfast_codec::types::{
-    ClusterId, Epoch, GroupId, LogTime, NodeId, OperationId, Release, ReplicaId, Revision, ShardId,
-    Slot, TtlMs,
+    ClusterId, GroupId, LogTime, MapEpoch, NodeId, OperationId, ReleaseVersion, ReplicaId, Revision, ShardId, Slot,
+    TtlMs,
 };
-use steadfast_state::commands::{self, Operation};
-use steadfast_state::entry::call::{Call, Output};
-use steadfast_state::entry::increment::{Increment, IncrementResult, TtlPolicy};
-use steadfast_state::entry::membership::{Addresses, Decision, MembershipChange, Request};
-use steadfast_state::entry::meta::{Bootstrap, MetaCommand, Phase, ShardRecord};
-use steadfast_state::entry::reply::{CommandResult, KeyResult, Reply, VersionedValue, WriteResult};
-use steadfast_state::entry::request::{
-    BatchOptions, Condition, KeyCommand, Predicate, RequestMode, WriteRequest,
-};
-use steadfast_state::entry::{Command, Entry};
-use steadfast_state::machine::meta::{Meta, NodePhase, NodeRecord, OperationRecord};
-use steadfast_state::machine::{NotOwner, State, Stored};
-use steadfast_state::values::collection::{Collection, Content};
-use steadfast_state::values::map::Pair;
-use steadfast_state::values::sequence::Item;
-use steadfast_state::values::zset::Scored;
+use steadfast_state::commands::{self, CommandSpec};
+use steadfast_state::entry::call::{CallReply, RedisCall};
+use steadfast_state::entry::increment::{IncrementCommand, IncrementResult, IncrementTtlPolicy};
+use steadfast_state::entry::membership::{MapDecision, MembershipRequest, NodeAddresses, PendingMembershipChange};
+use steadfast_state::entry::meta::{GroupPhase, InitialClusterMap, MetaCommand, ShardRecord};
+use steadfast_state::entry::reply::{CommandReply, CommandResult, KeyResult, VersionedValue, WriteResult};
+use steadfast_state::entry::request::{BatchOptions, Condition, KeyCommand, Predicate, RequestMode, WriteRequest};
+use steadfast_state::entry::{CommandEntry, LogCommand};
+use steadfast_state::machine::meta::{ClusterMap, NodePhase, NodeRecord, OperationRecord};
+use steadfast_state::machine::{NotOwner, ShardStateMachine, StoredKey};
+use steadfast_state::values::collection::{Collection, KeyContent};
+use steadfast_state::values::map::FieldPair;
+use steadfast_state::values::sequence::ItemRef;
+use steadfast_state::values::zset::ScoredMember;
 
-use crate::codec::any::single;
-use crate::codec::{key, slots, value};
+use crate::codec::any::single_command;
+use crate::codec::{slot_ranges, test_key, test_value};
 
 macro_rules! scripts {
     ($($name:ident),* $(,)?) => {
@@ -64,7 +62,7 @@ macro_rules! scripts {
             #[test]
             fn $name() {
                 let path = Path::new(DIRECTORY).join(stringify!($name));
-                goldenscript::run(&mut Scripted::default(), path).expect("the script runs");
+                goldenscript::run(&mut GoldenScriptRunner::default(), path).expect("the script runs");
             }
         )*
     };
@@ -100,7 +98,7 @@ scripts! {
 }
 
 #[test]
-fn every_script_is_run() {
+fn every_golden_script_is_run() {
     let files = std::fs::read_dir(DIRECTORY).expect("the directory is there");
     let mut names: Vec<_> = files.map(|file| file.expect("a file").file_name()).collect();
     names.sort();
@@ -108,34 +106,30 @@ fn every_script_is_run() {
 }
 
 #[derive(Default)]
-struct Scripted {
-    state: State,
+struct GoldenScriptRunner {
+    state: ShardStateMachine,
     /// The entry that the commands of this block make up.
-    open: Option<Entry>,
+    open: Option<CommandEntry>,
 }
 
-impl Runner for Scripted {
+impl Runner for GoldenScriptRunner {
     type Command = goldenscript::Command;
 
-    fn run(
-        &mut self,
-        command: &goldenscript::Command,
-        _context: &Context,
-    ) -> Result<String, Box<dyn Error>> {
+    fn run(&mut self, command: &goldenscript::Command, _context: &Context) -> Result<String, Box<dyn Error>> {
         let mut args = command.consume_args();
         let output = match command.name.as_str() {
-            "get" => self.get(&mut args)?,
-            "do" => self.call(&mut args)?,
-            "dump" => self.dump(),
-            "map" => show_map(self.state.meta()),
+            "get" => self.run_get(&mut args)?,
+            "do" => self.run_redis_call(&mut args)?,
+            "dump" => self.dump_state(),
+            "map" => format_cluster_map(self.state.cluster_map()),
             "entry" => {
-                self.open = Some(self.entry(&mut args)?);
+                self.open = Some(self.parse_entry(&mut args)?);
                 String::new()
             }
-            "tick" => self.apply(&self.entry(&mut args)?),
+            "tick" => self.apply_and_format(&self.parse_entry(&mut args)?),
             name => {
-                let parsed = parse(name, &mut args)?;
-                self.add(parsed, &mut args)?
+                let parsed = parse_command(name, &mut args)?;
+                self.queue_or_apply(parsed, &mut args)?
             }
         };
         args.reject_next()?;
@@ -144,15 +138,15 @@ impl Runner for Scripted {
 
     fn end_block(&mut self, _block: &Block) -> Result<String, Box<dyn Error>> {
         let entry = self.open.take();
-        Ok(entry.map(|entry| self.apply(&entry)).unwrap_or_default())
+        Ok(entry.map(|entry| self.apply_and_format(&entry)).unwrap_or_default())
     }
 }
 
-impl Scripted {
-    fn entry(&self, args: &mut ArgumentConsumer<'_>) -> Result<Entry, Box<dyn Error>> {
+impl GoldenScriptRunner {
+    fn parse_entry(&self, args: &mut ArgumentConsumer<'_>) -> Result<CommandEntry, Box<dyn Error>> {
         let stamp = args.take_key("at").map(str::parse).transpose()?;
         let expired_max = args.take_key("expired_max").map(str::parse).transpose()?;
-        Ok(Entry {
+        Ok(CommandEntry {
             stamp: stamp.map_or(self.state.now(), LogTime),
             expired_max: expired_max.unwrap_or(10),
             eviction: None,
@@ -160,257 +154,238 @@ impl Scripted {
         })
     }
 
-    fn add(
+    fn queue_or_apply(
         &mut self,
-        command: Command,
+        command: LogCommand,
         args: &mut ArgumentConsumer<'_>,
     ) -> Result<String, Box<dyn Error>> {
         if let Some(entry) = &mut self.open {
             entry.commands.push(command);
             return Ok(String::new());
         }
-        let mut entry = self.entry(args)?;
+        let mut entry = self.parse_entry(args)?;
         entry.commands.push(command);
-        Ok(self.apply(&entry))
+        Ok(self.apply_and_format(&entry))
     }
 
-    fn apply(&mut self, entry: &Entry) -> String {
-        if !entry.commands.iter().any(Command::has_scripts) {
+    fn apply_and_format(&mut self, entry: &CommandEntry) -> String {
+        if !entry.commands.iter().any(LogCommand::has_scripts) {
             let replies = self.state.apply(entry).replies;
-            return replies
-                .iter()
-                .zip(&entry.commands)
-                .map(|(it, of)| show_reply(it, of))
-                .collect();
+            return replies.iter().zip(&entry.commands).map(|(it, of)| format_reply(it, of)).collect();
         }
-        let effects = self.state.clone().run_scripts(entry.clone(), &mut steadfast_lua::run);
+        let effects = self.state.clone().run_scripts(entry.clone(), &mut steadfast_lua::run_script);
         let replies = self.state.apply(&effects.entry).replies.into_iter();
         let replies = replies.zip(effects.script_replies);
-        let replies =
-            replies.map(|(it, of_script)| of_script.map_or(it.clone(), |of| of.check(&it)));
-        replies.zip(&entry.commands).map(|(it, of)| show_reply(&it, of)).collect()
+        let replies = replies.map(|(it, of_script)| of_script.map_or(it.clone(), |of| of.merge_into(&it)));
+        replies.zip(&entry.commands).map(|(it, of)| format_reply(&it, of)).collect()
     }
 
-    fn call(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String, Box<dyn Error>> {
+    fn run_redis_call(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String, Box<dyn Error>> {
         let name = args.next_pos().ok_or("an operation is missing")?.to_owned();
-        let (operation, spec) = Operation::named(name.as_bytes()).ok_or("unknown operation")?;
+        let (operation, spec) = CommandSpec::by_name(name.as_bytes()).ok_or("unknown operation")?;
         let mut words = vec![];
-        while let Some(word) = args.next_pos() {
-            words.push(Bytes::copy_from_slice(word.as_bytes()));
+        while let Some(arg) = args.next_pos() {
+            words.push(Bytes::copy_from_slice(arg.as_bytes()));
         }
-        let call = Call { operation, words };
-        if let Err(failure) = commands::check(&call, Release::LATEST) {
+        let call = RedisCall { operation, args: words };
+        if let Err(failure) = commands::validate_call(&call, ReleaseVersion::LATEST) {
             return Ok(format!("refused: {failure}"));
         }
-        if spec.writes() {
-            let options =
-                BatchOptions { output_bytes_max: 64, visits_max: 16, ..Default::default() };
-            return self
-                .add(Command::Write(WriteRequest::batch(Vec::new(), [call], options)), args);
+        if spec.is_write() {
+            let options = BatchOptions { output_bytes_max: 64, visits_max: 16, ..Default::default() };
+            return self.queue_or_apply(LogCommand::Write(WriteRequest::batch(Vec::new(), [call], options)), args);
         }
         let now = args.take_key("at").map_or(Ok(self.state.now().0), str::parse)?;
-        Ok(
-            match self.state.read(
-                &[call],
-                LogTime(now),
-                steadfast_state::context::CallContext::outside(0),
-            ) {
-                Ok(Ok(outputs)) => outputs.iter().map(show_output).collect(),
-                Ok(Err(due)) => format!("due at {due}"),
-                Err(NotOwner { epoch }) => format!("not the owner, epoch={epoch}"),
-            },
-        )
+        Ok(match self.state.run_reads(&[call], LogTime(now), steadfast_state::context::CallContext::unlogged(0)) {
+            Ok(Ok(outputs)) => outputs.iter().map(format_call_reply).collect(),
+            Ok(Err(due)) => format!("due at {due}"),
+            Err(NotOwner { epoch }) => format!("not the owner, epoch={epoch}"),
+        })
     }
 
-    fn get(&self, args: &mut ArgumentConsumer<'_>) -> Result<String, Box<dyn Error>> {
+    fn run_get(&self, args: &mut ArgumentConsumer<'_>) -> Result<String, Box<dyn Error>> {
         let name = args.next_pos().ok_or("a key is missing")?;
-        Ok(match self.state.get(&key(name)) {
-            Ok(Some(stored)) => show_stored(name, stored),
+        Ok(match self.state.get(&test_key(name)) {
+            Ok(Some(stored)) => format_stored(name, stored),
             Ok(None) => "none".into(),
             Err(NotOwner { epoch }) => format!("not the owner, epoch={epoch}"),
         })
     }
 
-    fn dump(&self) -> String {
+    fn dump_state(&self) -> String {
         let state = &self.state;
         let mut out = format!(
             "now={} applied={} epoch={} keys={} bytes={}",
             state.now(),
-            state.applied(),
+            state.revision(),
             state.epoch(),
-            state.keys(),
+            state.key_count(),
             state.bytes(),
         );
         if let Some(deadline) = state.next_deadline() {
-            let overdue = if state.has_expired() { " (overdue)" } else { "" };
+            let overdue = if state.has_expired_keys() { " (overdue)" } else { "" };
             write!(out, " next_deadline={deadline}{overdue}").expect("strings take all");
         }
         for stored in state.keyspace().iter() {
             let expired = if stored.exists_at(state.now()) { "" } else { " (expired)" };
             let name = stored.key().escape_ascii().to_string();
-            write!(out, "\n{}{expired}", show_stored(&name, stored)).expect("strings take all");
+            write!(out, "\n{}{expired}", format_stored(&name, stored)).expect("strings take all");
         }
         out
     }
 }
 
-fn parse(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<Command, Box<dyn Error>> {
+fn parse_command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<LogCommand, Box<dyn Error>> {
     if name == "bootstrap" {
-        return Ok(Command::Meta(MetaCommand::Bootstrap(bootstrap(args)?)));
+        return Ok(LogCommand::Meta(MetaCommand::Bootstrap(parse_bootstrap(args)?)));
     }
     if let "zone" | "joined" | "changed" | "decide" = name {
-        return Ok(Command::Meta(parse_membership(name, args)?));
+        return Ok(LogCommand::Meta(parse_membership(name, args)?));
     }
     if name == "txn" {
-        return Ok(Command::Write(transaction_of(args)?));
+        return Ok(LogCommand::Write(parse_transaction(args)?));
     }
     if name == "incr" {
         let increment = Box::new(parse_increment(args)?);
-        return Ok(single(KeyCommand::Increment(increment), condition(args)?));
+        return Ok(single_command(KeyCommand::Increment(increment), parse_condition(args)?));
     }
     let mut next = |what: &str| args.next_pos().ok_or_else(|| format!("{what} is missing"));
     Ok(match name {
-        "put" => single(
+        "put" => single_command(
             KeyCommand::Put {
-                key: key(next("key")?),
-                value: value(next("value")?),
+                key: test_key(next("key")?),
+                value: test_value(next("value")?),
                 ttl: args.take_key("ttl").map(str::parse).transpose()?.map(TtlMs),
             },
-            condition(args)?,
+            parse_condition(args)?,
         ),
-        "delete" => single(KeyCommand::Delete(key(next("key")?)), condition(args)?),
-        "own" => Command::Own {
+        "delete" => single_command(KeyCommand::Delete(test_key(next("key")?)), parse_condition(args)?),
+        "own" => LogCommand::OwnSlots {
             slots: match next("slots")? {
-                "all" => slots(&[(0, Slot::COUNT - 1)]),
+                "all" => slot_ranges(&[(0, Slot::COUNT - 1)]),
                 "none" => vec![],
-                list => slots(&list.split(',').map(range).collect::<Result<Vec<_>, _>>()?),
+                list => slot_ranges(&list.split(',').map(parse_slot_range).collect::<Result<Vec<_>, _>>()?),
             },
-            epoch: Epoch(args.take_key("epoch").ok_or("epoch is missing")?.parse()?),
+            epoch: MapEpoch(args.take_key("epoch").ok_or("epoch is missing")?.parse()?),
         },
-        "activate" => Command::Meta(MetaCommand::Activate {
+        "activate" => LogCommand::Meta(MetaCommand::Activate {
             group: GroupId {
                 shard: ShardId(next("shard")?.parse()?),
                 attempt: args.take_key("attempt").ok_or("attempt is missing")?.parse()?,
             },
-            epoch: Epoch(args.take_key("epoch").ok_or("epoch is missing")?.parse()?),
+            epoch: MapEpoch(args.take_key("epoch").ok_or("epoch is missing")?.parse()?),
         }),
-        "announce" => Command::Meta(MetaCommand::Announce {
+        "announce" => LogCommand::Meta(MetaCommand::Announce {
             node: NodeId(next("node")?.parse()?),
-            addresses: Addresses { peer: next("peer")?.to_owned(), http: next("http")?.to_owned() },
+            addresses: NodeAddresses { peer: next("peer")?.to_owned(), http: next("http")?.to_owned() },
         }),
         other => return Err(format!("unknown command {other}").into()),
     })
 }
 
-fn parse_membership(
-    name: &str,
-    args: &mut ArgumentConsumer<'_>,
-) -> Result<MetaCommand, Box<dyn Error>> {
+fn parse_membership(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<MetaCommand, Box<dyn Error>> {
     let mut words = std::iter::from_fn(|| args.next_pos());
     let mut next = || words.next().ok_or("a word is missing");
     Ok(match name {
-        "zone" => MetaCommand::Zone { node: node(next()?)?, zone: next()?.to_owned() },
-        "joined" => MetaCommand::Joined { node: node(next()?)? },
-        "changed" => MetaCommand::Changed {
+        "zone" => MetaCommand::SetZone { node: parse_node_id(next()?)?, zone: next()?.to_owned() },
+        "joined" => MetaCommand::Joined { node: parse_node_id(next()?)? },
+        "changed" => MetaCommand::MembershipChanged {
             shard: ShardId(next()?.parse()?),
             number: next()?.parse()?,
-            made: next()? == "made",
+            completed: next()? == "made",
         },
         _decide => {
-            let (at, what) = (Epoch(next()?.parse()?), next()?);
-            let decision = Box::new(decision(what, &mut words)?);
+            let (at, what) = (MapEpoch(next()?.parse()?), next()?);
+            let decision = Box::new(parse_decision(what, &mut words)?);
             MetaCommand::Decide { at, decision }
         }
     })
 }
 
-fn decision<'a>(
-    what: &str,
-    words: &mut impl Iterator<Item = &'a str>,
-) -> Result<Decision, Box<dyn Error>> {
-    let mut next = || words.next().ok_or("a word is missing");
-    let addresses = |peer: &str| Addresses { peer: peer.to_owned(), http: String::new() };
+fn parse_decision<'a>(what: &str, args: &mut impl Iterator<Item = &'a str>) -> Result<MapDecision, Box<dyn Error>> {
+    let mut next = || args.next().ok_or("a word is missing");
+    let addresses = |peer: &str| NodeAddresses { peer: peer.to_owned(), http: String::new() };
     let request = match what {
-        "add" => Request::Add { addresses: addresses(next()?), zone: String::new() },
+        "add" => MembershipRequest::Add { addresses: addresses(next()?), zone: String::new() },
         "replace" => {
-            let node = node(next()?)?;
-            Request::Replace { node, addresses: addresses(next()?), zone: String::new() }
+            let node = parse_node_id(next()?)?;
+            MembershipRequest::Replace { node, addresses: addresses(next()?), zone: String::new() }
         }
-        "remove" => Request::Remove { node: node(next()?)? },
-        "drain" => Request::Drain { node: node(next()?)? },
-        "undrain" => Request::Undrain { node: node(next()?)? },
-        "pause" => Request::Pause,
-        "resume" => Request::Resume,
+        "remove" => MembershipRequest::Remove { node: parse_node_id(next()?)? },
+        "drain" => MembershipRequest::Drain { node: parse_node_id(next()?)? },
+        "undrain" => MembershipRequest::Undrain { node: parse_node_id(next()?)? },
+        "pause" => MembershipRequest::Pause,
+        "resume" => MembershipRequest::Resume,
         "place" => {
             let shard = ShardId(next()?.parse()?);
-            let nodes = words.map(node).collect::<Result<_, _>>()?;
-            return Ok(Decision::Place { shard, nodes });
+            let nodes = args.map(parse_node_id).collect::<Result<_, _>>()?;
+            return Ok(MapDecision::Place { shard, nodes });
         }
-        "take-back" => return Ok(Decision::TakeBack { shard: ShardId(next()?.parse()?) }),
-        "forget" => return Ok(Decision::Forget { node: node(next()?)? }),
+        "take-back" => return Ok(MapDecision::RollBack { shard: ShardId(next()?.parse()?) }),
+        "forget" => return Ok(MapDecision::RemoveNode { node: parse_node_id(next()?)? }),
         "end" => {
             let operation = OperationId(next()?.parse()?);
-            return Ok(Decision::End { operation, failed: words.next().map(str::to_owned) });
+            return Ok(MapDecision::End { operation, failed: args.next().map(str::to_owned) });
         }
         other => return Err(format!("unknown decision {other}").into()),
     };
-    Ok(Decision::Begin { request, by: "a script".into(), history_max: 2 })
+    Ok(MapDecision::Begin { request, requested_by: "a script".into(), history_max: 2 })
 }
 
-fn node(text: &str) -> Result<NodeId, Box<dyn Error>> {
+fn parse_node_id(text: &str) -> Result<NodeId, Box<dyn Error>> {
     Ok(NodeId(text.parse()?))
 }
 
-fn parse_increment(args: &mut ArgumentConsumer<'_>) -> Result<Increment, Box<dyn Error>> {
-    let key = key(args.next_pos().ok_or("key is missing")?);
+fn parse_increment(args: &mut ArgumentConsumer<'_>) -> Result<IncrementCommand, Box<dyn Error>> {
+    let key = test_key(args.next_pos().ok_or("key is missing")?);
     let by = args.next_pos().map_or(Ok(1), str::parse)?;
     let mut number = |name| args.take_key(name).map(str::parse).transpose();
     let (initial, min, max) = (number("initial")?.unwrap_or(0), number("min")?, number("max")?);
     let mut ttl = |name| args.take_key(name).map(str::parse).transpose();
-    let life = match (ttl("ttl")?, ttl("renew")?) {
-        (Some(ms), _) => TtlPolicy::OfCreated(TtlMs(ms)),
-        (None, Some(ms)) => TtlPolicy::Renewed(TtlMs(ms)),
-        (None, None) => TtlPolicy::Kept,
+    let ttl_policy = match (ttl("ttl")?, ttl("renew")?) {
+        (Some(ms), _) => IncrementTtlPolicy::OnCreate(TtlMs(ms)),
+        (None, Some(ms)) => IncrementTtlPolicy::Renew(TtlMs(ms)),
+        (None, None) => IncrementTtlPolicy::Keep,
     };
-    Ok(Increment { key, by, initial, min, max, life })
+    Ok(IncrementCommand { key, by, initial, min, max, ttl_policy })
 }
 
-fn transaction_of(args: &mut ArgumentConsumer<'_>) -> Result<WriteRequest, Box<dyn Error>> {
+fn parse_transaction(args: &mut ArgumentConsumer<'_>) -> Result<WriteRequest, Box<dyn Error>> {
     let found_bytes_max = args.take_key("found_bytes_max").map_or(Ok(u32::MAX), str::parse)?;
     let (mut conditions, mut then, mut otherwise) = (Vec::new(), Vec::new(), Vec::new());
     let mut section = "";
-    while let Some(word) = args.next_pos() {
-        if ["if", "then", "else"].contains(&word) {
-            section = word;
+    while let Some(arg) = args.next_pos() {
+        if ["if", "then", "else"].contains(&arg) {
+            section = arg;
             continue;
         }
-        let mut next = || args.next_pos().ok_or_else(|| format!("{word} lacks something"));
+        let mut next = || args.next_pos().ok_or_else(|| format!("{arg} lacks something"));
         if section == "if" {
             let predicate = match next()? {
                 "absent" => Predicate::Absent,
                 "present" => Predicate::Present,
                 other => match other.strip_prefix('=') {
-                    Some(text) => Predicate::ValueIs(value(text)),
+                    Some(text) => Predicate::ValueIs(test_value(text)),
                     None => Predicate::RevisionIs(Revision(other.parse()?)),
                 },
             };
-            conditions.push(Condition { key: key(word), predicate });
+            conditions.push(Condition { key: test_key(arg), predicate });
             continue;
         }
-        let key = key(next()?);
-        let step = match word {
+        let key = test_key(next()?);
+        let step = match arg {
             "get" => KeyCommand::Get(key),
-            "put" => KeyCommand::Put { key, value: value(next()?), ttl: None },
+            "put" => KeyCommand::Put { key, value: test_value(next()?), ttl: None },
             "delete" => KeyCommand::Delete(key),
             "incr" => {
-                let (by, life) = (next()?.parse()?, TtlPolicy::Kept);
-                KeyCommand::Increment(Box::new(Increment {
+                let (by, ttl_policy) = (next()?.parse()?, IncrementTtlPolicy::Keep);
+                KeyCommand::Increment(Box::new(IncrementCommand {
                     key,
                     by,
                     initial: 0,
                     min: Some(0),
                     max: None,
-                    life,
+                    ttl_policy,
                 }))
             }
             other => return Err(format!("unknown step {other}").into()),
@@ -424,51 +399,51 @@ fn transaction_of(args: &mut ArgumentConsumer<'_>) -> Result<WriteRequest, Box<d
     Ok(WriteRequest::transaction(conditions, then, otherwise, found_bytes_max))
 }
 
-fn show_step(result: &KeyResult) -> String {
+fn format_step(result: &KeyResult) -> String {
     match result {
         KeyResult::Found(None) => "none".into(),
         KeyResult::Found(Some(VersionedValue { value, revision, deadline })) => {
-            format!("{value:?} @{revision}{}", show_until(*deadline))
+            format!("{value:?} @{revision}{}", format_deadline(*deadline))
         }
         KeyResult::Stored { created: true, .. } => "created".into(),
         KeyResult::Stored { created: false, .. } => "replaced".into(),
         KeyResult::Deleted { existed: true } => "deleted".into(),
         KeyResult::Deleted { existed: false } => "nothing to delete".into(),
         KeyResult::Incremented(counted) => format!("counted {}", counted.value),
-        KeyResult::Output(output) => show_output(output),
+        KeyResult::Output(output) => format_call_reply(output),
     }
 }
 
-fn show_output(output: &Output) -> String {
+fn format_call_reply(output: &CallReply) -> String {
     match output {
-        Output::Nil => "nil".into(),
-        Output::Done => "OK".into(),
-        Output::Status(text) => text.clone().into_owned(),
-        Output::Integer(number) => number.to_string(),
-        Output::Bytes(bytes) => format!("\"{}\"", bytes.escape_ascii()),
-        Output::Number(text) => text.clone(),
-        Output::List(list) => {
-            format!("[{}]", list.iter().map(show_output).collect::<Vec<_>>().join(", "))
+        CallReply::Nil => "nil".into(),
+        CallReply::Done => "OK".into(),
+        CallReply::Status(text) => text.clone().into_owned(),
+        CallReply::Integer(number) => number.to_string(),
+        CallReply::Bytes(bytes) => format!("\"{}\"", bytes.escape_ascii()),
+        CallReply::Number(text) => text.clone(),
+        CallReply::List(list) => {
+            format!("[{}]", list.iter().map(format_call_reply).collect::<Vec<_>>().join(", "))
         }
-        Output::Set(list) => {
-            format!("{{{}}}", list.iter().map(show_output).collect::<Vec<_>>().join(", "))
+        CallReply::Set(list) => {
+            format!("{{{}}}", list.iter().map(format_call_reply).collect::<Vec<_>>().join(", "))
         }
-        Output::Map(pairs) | Output::Pairs(pairs) | Output::Named(pairs) => {
-            let pair = |(a, b): &(Output, Output)| format!("{} {}", show_output(a), show_output(b));
+        CallReply::Map(pairs) | CallReply::Pairs(pairs) | CallReply::Named(pairs) => {
+            let pair = |(a, b): &(CallReply, CallReply)| format!("{} {}", format_call_reply(a), format_call_reply(b));
             format!("({})", pairs.iter().map(pair).collect::<Vec<_>>().join(", "))
         }
-        Output::Failed(text) => format!("failed: {text}"),
-        Output::Error(text) => format!("error: {text}"),
-        Output::Publishing(answer, _) => show_output(answer),
+        CallReply::Failed(text) => format!("failed: {text}"),
+        CallReply::Error(text) => format!("error: {text}"),
+        CallReply::WithMessages(reply, _) => format_call_reply(reply),
     }
 }
 
-fn range(text: &str) -> Result<(u16, u16), Box<dyn Error>> {
+fn parse_slot_range(text: &str) -> Result<(u16, u16), Box<dyn Error>> {
     let (first, last) = text.split_once('-').ok_or("a range is FIRST-LAST")?;
     Ok((first.parse()?, last.parse()?))
 }
 
-fn condition(args: &mut ArgumentConsumer<'_>) -> Result<Option<Predicate>, Box<dyn Error>> {
+fn parse_condition(args: &mut ArgumentConsumer<'_>) -> Result<Option<Predicate>, Box<dyn Error>> {
     Ok(match args.take_key("if") {
         None => None,
         Some("absent") => Some(Predicate::Absent),
@@ -477,43 +452,41 @@ fn condition(args: &mut ArgumentConsumer<'_>) -> Result<Option<Predicate>, Box<d
     })
 }
 
-fn show_stored(name: &str, stored: &Stored) -> String {
+fn format_stored(name: &str, stored: &StoredKey) -> String {
     let held = match stored.content() {
-        Content::Value(value) => format!("{value:?}"),
-        Content::Collection(collection) => {
-            let items = collection.entries().iter().map(|entry| show_item(&collection, entry));
+        KeyContent::Value(value) => format!("{value:?}"),
+        KeyContent::Collection(collection) => {
+            let items = collection.entries().iter().map(|entry| format_item(&collection, entry));
             format!("{}[{}]", collection.kind().name(), items.collect::<Vec<_>>().join(" "))
         }
     };
-    format!("{name}={held} @{}{}", stored.revision(), show_until(stored.deadline()))
+    format!("{name}={held} @{}{}", stored.revision(), format_deadline(stored.deadline()))
 }
 
-fn show_item(collection: &Collection, entry: Item<'_>) -> String {
-    let text = |item: Item<'_>| item.bytes().escape_ascii().to_string();
+fn format_item(collection: &Collection, entry: ItemRef<'_>) -> String {
+    let text = |item: ItemRef<'_>| item.bytes().escape_ascii().to_string();
     match collection {
         Collection::List(_) | Collection::Stream(_) | Collection::Bloom(_) => text(entry),
         Collection::Hash(hash) => {
-            let Pair { name, value } = Pair::of(entry);
-            let end = show_until(hash.end(name.bytes()));
+            let FieldPair { name, value } = FieldPair::decode(entry);
+            let end = format_deadline(hash.field_deadline(name.bytes()));
             format!("{}={}{end}", text(name), text(value))
         }
-        Collection::Set(_) => text(Pair::of(entry).name),
+        Collection::Set(_) => text(FieldPair::decode(entry).name),
         Collection::SortedSet(_) => {
-            format!("{}:{}", Scored::of(entry).score, text(Scored::of(entry).member))
+            format!("{}:{}", ScoredMember::decode(entry).score, text(ScoredMember::decode(entry).member))
         }
     }
 }
 
-fn show_until(deadline: Option<LogTime>) -> String {
+fn format_deadline(deadline: Option<LogTime>) -> String {
     deadline.map(|deadline| format!(" until {deadline}")).unwrap_or_default()
 }
 
-fn show_reply(reply: &Reply, command: &Command) -> String {
-    let Reply { result, applied, log_time } = reply;
+fn format_reply(reply: &CommandReply, command: &LogCommand) -> String {
+    let CommandReply { result, applied, log_time } = reply;
     let result = match result {
-        CommandResult::Write(result) => {
-            show_result(result, &command.request().expect("a write").mode)
-        }
+        CommandResult::Write(result) => format_result(result, &command.as_write_request().expect("a write").mode),
         CommandResult::WrongShard { epoch } => format!("wrong shard, epoch={epoch}"),
         CommandResult::Owned { epoch } => format!("owned, epoch={epoch}"),
         CommandResult::OverLimit(violation) => format!("refused: {violation}"),
@@ -523,7 +496,7 @@ fn show_reply(reply: &Reply, command: &Command) -> String {
     format!("{result} (applied={applied} now={log_time})\n")
 }
 
-fn show_result(result: &WriteResult, mode: &RequestMode) -> String {
+fn format_result(result: &WriteResult, mode: &RequestMode) -> String {
     let list = |succeeded: &bool| if *succeeded { "then" } else { "else" };
     match (result, mode) {
         (WriteResult::ConditionFailed { current: Some(revision) }, _) => {
@@ -536,46 +509,41 @@ fn show_result(result: &WriteResult, mode: &RequestMode) -> String {
         (WriteResult::Aborted { succeeded, index, reason }, _) => {
             format!("aborted at {}[{index}]: {reason}", list(succeeded))
         }
-        (
-            WriteResult::Executed { succeeded, changed, results },
-            RequestMode::Transaction { .. },
-        ) => {
+        (WriteResult::Executed { succeeded, changed, results }, RequestMode::Transaction { .. }) => {
             let changed = if *changed { ", changed" } else { "" };
-            let results: Vec<_> = results.iter().map(show_step).collect();
+            let results: Vec<_> = results.iter().map(format_step).collect();
             format!("{}{changed} [{}]", list(succeeded), results.join(", "))
         }
         (WriteResult::Executed { results, .. }, _) => match &results[..] {
-            [stored @ KeyResult::Stored { deadline, .. }] => {
-                show_step(stored) + &show_until(*deadline)
-            }
+            [stored @ KeyResult::Stored { deadline, .. }] => format_step(stored) + &format_deadline(*deadline),
             [KeyResult::Incremented(IncrementResult { value, created, deadline })] => {
                 let what = if *created { "created" } else { "counted" };
-                format!("{what} {value}{}", show_until(*deadline))
+                format!("{what} {value}{}", format_deadline(*deadline))
             }
-            _ => results.iter().map(show_step).collect(),
+            _ => results.iter().map(format_step).collect(),
         },
     }
 }
 
-fn bootstrap(args: &mut ArgumentConsumer<'_>) -> Result<Bootstrap, Box<dyn Error>> {
+fn parse_bootstrap(args: &mut ArgumentConsumer<'_>) -> Result<InitialClusterMap, Box<dyn Error>> {
     let cluster = ClusterId(args.next_pos().ok_or("cluster is missing")?.parse()?);
     let peers = std::iter::from_fn(|| args.next_pos());
-    let addresses = |peer: &str| Addresses { peer: peer.to_owned(), http: String::new() };
+    let addresses = |peer: &str| NodeAddresses { peer: peer.to_owned(), http: String::new() };
     let nodes: Vec<_> = (1..).map(NodeId).zip(peers.map(addresses)).collect();
     let shards = (0..3).map(|shard| ShardRecord {
-        group: GroupId::first(ShardId(shard)),
-        phase: Phase::Creating,
+        group: GroupId::first_attempt(ShardId(shard)),
+        phase: GroupPhase::Creating,
         replicas: nodes.iter().map(|(node, _)| ReplicaId::new(*node, 1)).collect(),
         slots: vec![],
-        epoch: Epoch(1),
+        epoch: MapEpoch(1),
     });
-    Ok(Bootstrap { cluster, shards: shards.collect(), nodes })
+    Ok(InitialClusterMap { cluster, shards: shards.collect(), nodes })
 }
 
-fn show_map(meta: &Meta) -> String {
+fn format_cluster_map(meta: &ClusterMap) -> String {
     let mut out = format!("cluster={} version={}\n", meta.cluster().0, meta.version());
     for (node, record) in meta.nodes() {
-        let NodeRecord { addresses: Addresses { peer, http }, zone, counter, phase } = record;
+        let NodeRecord { addresses: NodeAddresses { peer, http }, zone, counter, phase } = record;
         write!(out, "{node} peer={peer:?} http={http:?} counter={counter}").expect("a string");
         if (phase, &zone[..]) != (&NodePhase::Active, "") {
             write!(out, " zone={zone:?} {phase:?}").expect("a string");
@@ -585,18 +553,16 @@ fn show_map(meta: &Meta) -> String {
     for record in meta.shards().values() {
         let replicas: Vec<String> = record.replicas.iter().map(ToString::to_string).collect();
         let (group, phase, epoch) = (record.group, record.phase, record.epoch);
-        writeln!(out, "{group} {phase:?} epoch={epoch} on {}", replicas.join(" "))
-            .expect("a string");
+        writeln!(out, "{group} {phase:?} epoch={epoch} on {}", replicas.join(" ")).expect("a string");
     }
-    for (shard, MembershipChange { number, replicas, taken_back }) in meta.changes() {
+    for (shard, PendingMembershipChange { number, replicas, is_rolling_back }) in meta.pending_changes() {
         let replicas: Vec<String> = replicas.iter().map(ToString::to_string).collect();
-        let back = if *taken_back { ", taken back" } else { "" };
+        let back = if *is_rolling_back { ", taken back" } else { "" };
         writeln!(out, "{shard} change {number} to {}{back}", replicas.join(" ")).expect("a string");
     }
     for (id, operation) in meta.operations() {
         let OperationRecord { request, node, ended, changes_made, .. } = operation;
-        writeln!(out, "operation {id} {request:?} node={node:?} made={changes_made} {ended:?}")
-            .expect("a string");
+        writeln!(out, "operation {id} {request:?} node={node:?} made={changes_made} {ended:?}").expect("a string");
     }
     out
 }

@@ -1,89 +1,79 @@
 //! Transactions and scripts stop at limits, and `WATCH` sees every change.
 
-use steadfast_codec::types::{Key, LogTime, Release, Revision};
-use steadfast_state::entry::call::{Call, Output};
+use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision};
+use steadfast_state::entry::call::{CallReply, RedisCall};
 use steadfast_state::entry::reply::CommandResult;
-use steadfast_state::entry::request::{
-    BatchOptions, Condition, KeyCommand, Predicate, WriteRequest,
-};
-use steadfast_state::entry::{Command, Entry};
+use steadfast_state::entry::request::{BatchOptions, Condition, KeyCommand, Predicate, WriteRequest};
+use steadfast_state::entry::{CommandEntry, LogCommand};
 use steadfast_state::limit;
-use steadfast_state::machine::{Applied, State, Stored};
+use steadfast_state::machine::{ApplyOutcome, ShardStateMachine, StoredKey};
 
-use super::operations::{fill, filled_by, rebuilt};
+use super::operations::{call_for_key, snapshot_round_trip, state_filled_by};
 
 /// Returns a batch of 0.3 with small limits. Commands are separated by `|`.
-pub(super) fn batch(commands: &str) -> WriteRequest {
-    let calls = commands.split(" | ").map(|command| fill(command, "_"));
-    let (release, output_bytes_max, visits_max) = (Release::V0_3, 200, 10);
+pub(super) fn parse_batch(commands: &str) -> WriteRequest {
+    let calls = commands.split(" | ").map(|command| call_for_key(command, "_"));
+    let (release, output_bytes_max, visits_max) = (ReleaseVersion::V0_3, 200, 10);
     let options = BatchOptions { release, output_bytes_max, visits_max, ..Default::default() };
     WriteRequest::batch(Vec::new(), calls, options)
 }
 
-pub(super) fn with_options(
-    mut batch: WriteRequest,
-    change: impl FnOnce(&mut BatchOptions),
-) -> WriteRequest {
+pub(super) fn with_batch_options(mut batch: WriteRequest, change: impl FnOnce(&mut BatchOptions)) -> WriteRequest {
     change(batch.batch_options_mut().expect("it is a batch"));
     batch
 }
 
-fn transaction(batch: WriteRequest) -> WriteRequest {
-    with_options(batch, |options| options.is_transaction = true)
+fn mark_as_transaction(batch: WriteRequest) -> WriteRequest {
+    with_batch_options(batch, |options| options.is_transaction = true)
 }
 
-pub(super) fn entry(state: &State, batch: WriteRequest) -> Entry {
-    let commands = vec![Command::Write(batch)];
-    Entry { stamp: state.now(), expired_max: 0, eviction: None, commands }
+pub(super) fn batch_entry(state: &ShardStateMachine, batch: WriteRequest) -> CommandEntry {
+    let commands = vec![LogCommand::Write(batch)];
+    CommandEntry { stamp: state.now(), expired_max: 0, eviction: None, commands }
 }
 
 /// Applies a batch as a leader does, and returns its replies and changes.
-pub(super) fn apply(state: &mut State, batch: WriteRequest) -> (Option<Vec<Output>>, Applied) {
-    let effects = state.clone().run_scripts(entry(state, batch), &mut steadfast_lua::run);
+pub(super) fn apply_batch(
+    state: &mut ShardStateMachine,
+    batch: WriteRequest,
+) -> (Option<Vec<CallReply>>, ApplyOutcome) {
+    let effects = state.clone().run_scripts(batch_entry(state, batch), &mut steadfast_lua::run_script);
     let applied = state.apply(&effects.entry);
     let mut reply = applied.replies[0].clone();
     if let Some(of_script) = effects.script_replies[0].clone() {
-        reply = of_script.check(&reply);
+        reply = of_script.merge_into(&reply);
     }
     let CommandResult::Write(result) = reply.result else { panic!("{reply:?}") };
     (result.into_outputs(), applied)
 }
 
-fn script(text: &str) -> KeyCommand {
-    let Call { operation, .. } = fill("EVAL", "");
-    KeyCommand::Call(Call { operation, words: vec![text.to_owned().into(), "0".into()] })
+fn eval_call(text: &str) -> KeyCommand {
+    let RedisCall { operation, .. } = call_for_key("EVAL", "");
+    KeyCommand::Call(RedisCall { operation, args: vec![text.to_owned().into(), "0".into()] })
 }
 
 /// Returns a state in which each command of [`OVER_LIMITS`] exceeds one.
-fn crowded() -> State {
-    let mut state = filled_by(&[]);
+fn state_at_limits() -> ShardStateMachine {
+    let mut state = state_filled_by(&[]);
     let items = "item ".repeat(40);
     let fill = format!("RPUSH list {items}last | SETRANGE long 1048575 x | SET kept 1");
-    apply(&mut state, batch(&fill));
+    apply_batch(&mut state, parse_batch(&fill));
     state
 }
 
-const OVER_LIMITS: [&str; 6] = [
-    "APPEND long x",
-    "LPOS list last",
-    "LREM list 0 last",
-    "LCS long long",
-    "LPOP list 41",
-    "GET long",
-];
+const OVER_LIMITS: [&str; 6] =
+    ["APPEND long x", "LPOS list last", "LREM list 0 last", "LCS long long", "LPOP list 41", "GET long"];
 
 #[test]
-fn a_limit_undoes_its_whole_transaction() {
-    let before = crowded();
-    for command in
-        OVER_LIMITS.into_iter().chain(["LRANGE list 0 -1", "MGET long long long long long"])
-    {
+fn exceeding_a_limit_rolls_back_the_transaction() {
+    let before = state_at_limits();
+    for command in OVER_LIMITS.into_iter().chain(["LRANGE list 0 -1", "MGET long long long long long"]) {
         for has_script in [false, true] {
-            let mut batch = batch(&format!("DEL kept | SET new 1 | {command} | DEL list"));
-            batch.commands.extend(has_script.then(|| script("return 1")));
+            let mut batch = parse_batch(&format!("DEL kept | SET new 1 | {command} | DEL list"));
+            batch.commands.extend(has_script.then(|| eval_call("return 1")));
             let mut state = before.clone();
-            let (outputs, applied) = apply(&mut state, transaction(batch));
-            assert!(limit::aborted(&outputs.unwrap()).is_some(), "{command}");
+            let (outputs, applied) = apply_batch(&mut state, mark_as_transaction(batch));
+            assert!(limit::find_abort_error(&outputs.unwrap()).is_some(), "{command}");
             assert!(state == before && applied.changes.events.is_empty(), "{command}");
         }
     }
@@ -91,47 +81,41 @@ fn a_limit_undoes_its_whole_transaction() {
 
 #[test]
 fn a_write_whose_reply_does_not_fit_is_undone() {
-    let before = crowded();
+    let before = state_at_limits();
     for command in ["GETDEL kept", "LPOP list", "INCR new", "DELPREFIX k 9", "DELPREFIX l 1 ALL"] {
         let mut state = before.clone();
         let (outputs, applied) =
-            apply(&mut state, with_options(batch(command), |it| it.output_bytes_max = 5));
+            apply_batch(&mut state, with_batch_options(parse_batch(command), |it| it.output_bytes_max = 5));
         assert!(limit::exceeded(&outputs.unwrap()[0]).is_some(), "{command}");
         assert!(state == before && applied.changes.events.is_empty(), "{command}");
     }
 }
 
 #[test]
-fn errors_that_redis_has_too_let_a_transaction_go_on() {
-    let mut state = crowded();
-    let batch = transaction(batch("DEL kept | SETBIT b x 1 | DEL list"));
-    let outputs = apply(&mut state, batch).0.unwrap();
-    assert!(matches!(outputs[..], [Output::Integer(1), Output::Failed(_), Output::Integer(1)]));
+fn ordinary_redis_errors_do_not_abort_a_transaction() {
+    let mut state = state_at_limits();
+    let batch = mark_as_transaction(parse_batch("DEL kept | SETBIT b x 1 | DEL list"));
+    let outputs = apply_batch(&mut state, batch).0.unwrap();
+    assert!(matches!(outputs[..], [CallReply::Integer(1), CallReply::Failed(_), CallReply::Integer(1)]));
 }
 
 #[test]
 fn a_script_that_exceeds_a_limit_undoes_its_transaction() {
-    let before = crowded();
-    for text in
-        ["return ('x'):rep(2e9)", "return ('x'):rep(300)", "redis.call('lpos', 'list', 'last')"]
-    {
-        let mut batch = batch("DEL kept | DEL list");
-        batch.commands.insert(1, script(text));
+    let before = state_at_limits();
+    for text in ["return ('x'):rep(2e9)", "return ('x'):rep(300)", "redis.call('lpos', 'list', 'last')"] {
+        let mut batch = parse_batch("DEL kept | DEL list");
+        batch.commands.insert(1, eval_call(text));
         let mut state = before.clone();
-        let (outputs, _) = apply(&mut state, transaction(batch));
-        assert!(limit::aborted(&outputs.unwrap()).is_some() && state == before, "{text}");
+        let (outputs, _) = apply_batch(&mut state, mark_as_transaction(batch));
+        assert!(limit::find_abort_error(&outputs.unwrap()).is_some() && state == before, "{text}");
     }
 }
 
 #[test]
-fn no_script_catches_a_limit() {
-    let before = crowded();
-    let commands = OVER_LIMITS[..4].iter().chain(&[
-        "KEYS *",
-        "DBSIZE",
-        "SETBIT b 9999999 1",
-        "BITFIELD b GET u8 9999999",
-    ]);
+fn scripts_cannot_catch_limit_errors() {
+    let before = state_at_limits();
+    let commands =
+        OVER_LIMITS[..4].iter().chain(&["KEYS *", "DBSIZE", "SETBIT b 9999999 1", "BITFIELD b GET u8 9999999"]);
     let calls = commands.map(|it| format!("redis.pcall('{}')", it.replace(' ', "', '")));
     let others = [
         "redis.pcall('lrange', 'list', 0, -1)",
@@ -145,27 +129,27 @@ fn no_script_catches_a_limit() {
     for caught in calls.chain(others.map(String::from)) {
         let text = format!("redis.call('del', 'kept') {caught} return redis.call('del', 'list')");
         let mut state = before.clone();
-        let commands = vec![script(&text)].into();
-        let (outputs, _) = apply(&mut state, WriteRequest { commands, ..batch("GET a") });
+        let commands = vec![eval_call(&text)].into();
+        let (outputs, _) = apply_batch(&mut state, WriteRequest { commands, ..parse_batch("GET a") });
         let output = &outputs.unwrap()[0];
         assert!(limit::exceeded(output).is_some() && state == before, "{caught}: {output:?}");
     }
 }
 
 /// Watches `k` after `before`, and returns whether a transaction still runs after `between` and 100 ms.
-fn runs(before: &str, between: &str, expired_max: u32) -> bool {
-    let mut state = filled_by(&[]);
-    apply(&mut state, batch(before));
+fn exec_runs_after_watch(before: &str, between: &str, expired_max: u32) -> bool {
+    let mut state = state_filled_by(&[]);
+    apply_batch(&mut state, parse_batch(before));
     let key = Key::try_from(bytes::Bytes::from("k")).unwrap();
-    let revision = state.get(&key).unwrap().map_or(Revision(0), Stored::revision);
-    let predicate = Predicate::Unchanged { revision, since: Some(state.applied()) };
+    let revision = state.get(&key).unwrap().map_or(Revision(0), StoredKey::revision);
+    let predicate = Predicate::Unchanged { revision, since: Some(state.revision()) };
     let conditions = vec![Condition { key, predicate }];
-    apply(&mut state, batch(between));
+    apply_batch(&mut state, parse_batch(between));
     let stamp = LogTime(state.now().0 + 100);
-    state.apply(&Entry { stamp, expired_max, eviction: None, commands: Vec::new() });
-    let mut restored = rebuilt(&state);
+    state.apply(&CommandEntry { stamp, expired_max, eviction: None, commands: Vec::new() });
+    let mut restored = snapshot_round_trip(&state);
     assert_eq!(restored, state);
-    apply(&mut restored, WriteRequest { conditions, ..batch("SET k 2") }).0.is_some()
+    apply_batch(&mut restored, WriteRequest { conditions, ..parse_batch("SET k 2") }).0.is_some()
 }
 
 #[test]
@@ -182,7 +166,7 @@ fn watch_sees_every_change_of_its_key() {
         (fields, "GET a"),
     ] {
         // Whether or not what has expired is removed yet.
-        assert_eq!([0, 10].map(|it| runs(before, between, it)), [false; 2], "{before}; {between}");
+        assert_eq!([0, 10].map(|it| exec_runs_after_watch(before, between, it)), [false; 2], "{before}; {between}");
     }
 }
 
@@ -194,6 +178,6 @@ fn watch_ignores_other_keys_and_earlier_changes() {
         ("HSET k a 1 | HPEXPIRE k 5000 FIELDS 1 a", "SET a 1"),
         ("MSET a 1 b 2", "DELPREFIX  1 ALL"),
     ] {
-        assert_eq!([0, 10].map(|it| runs(before, between, it)), [true; 2], "{before}; {between}");
+        assert_eq!([0, 10].map(|it| exec_runs_after_watch(before, between, it)), [true; 2], "{before}; {between}");
     }
 }

@@ -22,14 +22,14 @@ use std::time::Duration;
 
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
-use steadfast_raft::sys::disk::sim::Tearing;
+use steadfast_raft::sys::disk::sim::TornWriteMode;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::Cluster;
-use crate::machine::{Crash, Machine};
+use crate::cluster::SimCluster;
+use crate::machine::{CrashDiskEffect, SimMachine};
 
 pub(crate) mod operators;
-mod traps;
+mod scenarios;
 
 /// How long after its disk was told to fail a process may take to notice.
 const DOOM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,14 +46,14 @@ const FREE_BYTES_MAX: u64 = 300 << 10;
 
 /// Draws faults and carries them out, one after another.
 #[derive(Debug)]
-pub(crate) struct Faults {
+pub(crate) struct FaultInjector {
     random: Xoshiro256PlusPlus,
-    cluster: Arc<Cluster>,
+    cluster: Arc<SimCluster>,
     cuts: Vec<(usize, usize)>,
 }
 
-impl Faults {
-    pub(crate) fn new(seed: u64, cluster: &Arc<Cluster>) -> Self {
+impl FaultInjector {
+    pub(crate) fn new(seed: u64, cluster: &Arc<SimCluster>) -> Self {
         let random = Xoshiro256PlusPlus::seed_from_u64(seed ^ (0xfa17 << 32));
         Self { random, cluster: Arc::clone(cluster), cuts: Vec::new() }
     }
@@ -64,145 +64,141 @@ impl Faults {
             let longest_ms = if self.random.random_bool(0.2) { 5_000 } else { 900 };
             let pause_ms = self.random.random_range(10..longest_ms);
             sleep(Duration::from_millis(pause_ms)).await;
-            self.look();
+            self.check_no_node_failed();
             if step.is_multiple_of(TRAP_EVERY) {
-                Box::pin(self.trap()).await;
+                Box::pin(self.run_random_scenario()).await;
             } else {
-                Box::pin(self.step()).await;
+                Box::pin(self.inject_random_fault()).await;
             }
         }
         self.heal_all();
-        for machine in 0..self.count() {
-            self.start(machine).await;
+        for machine in 0..self.machine_count() {
+            self.start_machine(machine).await;
         }
     }
 
-    /// Checks that no process stopped by itself.
-    fn look(&self) {
+    fn check_no_node_failed(&self) {
         for machine in self.cluster.machines.iter() {
-            if let Some(why) = machine.failed() {
-                self.cluster.problem(format!("m{} failed: {why}", machine.index + 1));
+            if let Some(why) = machine.failure_reason() {
+                self.cluster.report_violation(format!("m{} failed: {why}", machine.index + 1));
             }
         }
     }
 
-    async fn step(&mut self) {
-        let machine = self.random.random_range(0..self.count());
+    async fn inject_random_fault(&mut self) {
+        let machine = self.random.random_range(0..self.machine_count());
         if self.machine(machine).process().is_none() && self.random.random_bool(0.7) {
-            return self.start(machine).await;
+            return self.start_machine(machine).await;
         }
         match self.random.random_range(0..100) {
-            0..10 => self.crash(machine).await,
-            10..21 => self.doom(machine).await,
+            0..10 => self.crash_machine(machine).await,
+            10..21 => self.crash_during_disk_write(machine).await,
             21..26 => self.crash_all().await,
-            26..33 => self.stop(machine).await,
-            33..37 => self.transfer(machine).await,
-            37..41 => self.slow_some_link(machine),
-            41..48 => self.cut(machine, false),
-            48..55 => self.cut(machine, true),
-            55..60 => self.split(machine),
+            26..33 => self.stop_gracefully(machine).await,
+            33..37 => self.transfer_random_leader(machine).await,
+            37..41 => self.slow_random_link(machine),
+            41..48 => self.cut_random_link(machine, false),
+            48..55 => self.cut_random_link(machine, true),
+            55..60 => self.partition_minority(machine),
             60..65 => self.isolate_leader(machine),
-            65..68 => self.ring(),
-            68..75 => self.freeze(machine),
+            65..68 => self.cut_ring(),
+            68..75 => self.freeze_machine(machine),
             75..79 => self.slow_disk(machine),
             79..83 => self.fill_disk(machine),
             83..94 => self.heal_all(),
-            94..100 => self.jump(machine),
+            94..100 => self.skew_clock(machine),
             _ => unreachable!("the range is 0..100"),
         }
     }
 
-    /// Returns how many machines there are.
-    fn count(&self) -> usize {
+    fn machine_count(&self) -> usize {
         self.cluster.machines.len()
     }
 
-    fn machine(&self, machine: usize) -> &Machine {
+    fn machine(&self, machine: usize) -> &SimMachine {
         &self.cluster.machines[machine]
     }
 
-    fn note(&self, what: &str) {
-        self.cluster.note(what);
+    fn add_note(&self, what: &str) {
+        self.cluster.add_note(what);
     }
 
     /// Draws what the crash of a machine does to its disk.
-    fn draw_crash(&mut self, machine: usize) -> Crash {
-        let tearing =
-            if self.random.random_bool(0.5) { Tearing::Sectors } else { Tearing::Garbage };
+    fn random_crash_kind(&mut self, machine: usize) -> CrashDiskEffect {
+        let tearing = if self.random.random_bool(0.5) { TornWriteMode::Sectors } else { TornWriteMode::Garbage };
         self.machine(machine).disk.set_tearing(tearing);
-        if self.random.random_bool(0.5) { Crash::Kill } else { Crash::PowerCut }
+        if self.random.random_bool(0.5) { CrashDiskEffect::Kill } else { CrashDiskEffect::PowerCut }
     }
 
-    async fn start(&mut self, machine: usize) {
+    async fn start_machine(&mut self, machine: usize) {
         if self.machine(machine).process().is_some() {
             return;
         }
         // Free the disk before starting a process, as an operator would.
-        self.machine(machine).disk.fill(u64::MAX);
-        self.note(&format!("start m{}", machine + 1));
+        self.machine(machine).disk.set_free_bytes(u64::MAX);
+        self.add_note(&format!("start m{}", machine + 1));
         if let Err(why) = self.machine(machine).start().await {
-            self.cluster.problem(format!("m{} does not start: {why}", machine + 1));
+            self.cluster.report_violation(format!("m{} does not start: {why}", machine + 1));
         }
     }
 
-    async fn crash(&mut self, machine: usize) {
-        let crash = self.draw_crash(machine);
-        self.note(&format!("{crash:?} m{}", machine + 1));
+    async fn crash_machine(&mut self, machine: usize) {
+        let crash = self.random_crash_kind(machine);
+        self.add_note(&format!("{crash:?} m{}", machine + 1));
         let ended = self.machine(machine).crash(crash).await;
-        self.cluster.expect(ended);
+        self.cluster.report_if_error(ended);
         if self.random.random_bool(0.3) {
-            self.start(machine).await;
+            self.start_machine(machine).await;
         }
     }
 
     /// Makes a process die in the middle of a disk change: soon, or during startup.
-    async fn doom(&mut self, machine: usize) {
+    async fn crash_during_disk_write(&mut self, machine: usize) {
         let changes = self.random.random_range(0..DOOMED_CHANGES_MAX);
-        let crash = self.draw_crash(machine);
-        self.note(&format!("{crash:?} m{} after {changes} changes", machine + 1));
+        let crash = self.random_crash_kind(machine);
+        self.add_note(&format!("{crash:?} m{} after {changes} changes", machine + 1));
         let disk = self.machine(machine).disk.clone();
         disk.die_after(changes);
-        if self.machine(machine).process().is_none() && self.machine(machine).start().await.is_err()
-        {
-            self.note("died as it started");
+        if self.machine(machine).process().is_none() && self.machine(machine).start().await.is_err() {
+            self.add_note("died as it started");
         }
         if let Some(node) = self.machine(machine).node() {
             // Idle processes may live on.
-            drop(timeout(DOOM_TIMEOUT, node.failed()).await);
+            drop(timeout(DOOM_TIMEOUT, node.wait_for_failure()).await);
         }
         let ended = self.machine(machine).crash(crash).await;
-        self.cluster.expect(ended);
+        self.cluster.report_if_error(ended);
     }
 
     /// Cuts the power, or kills the processes, of all machines at once.
     async fn crash_all(&mut self) {
-        let crash = self.draw_crash(0);
-        self.note(&format!("{crash:?} all"));
+        let crash = self.random_crash_kind(0);
+        self.add_note(&format!("{crash:?} all"));
         let cluster = Arc::clone(&self.cluster);
-        let nodes: Vec<_> = cluster.machines.iter().map(Machine::sever).collect();
+        let nodes: Vec<_> = cluster.machines.iter().map(SimMachine::cut_off_process).collect();
         for (machine, node) in cluster.machines.iter().zip(nodes) {
-            self.cluster.expect(machine.bury(node, crash).await);
+            self.cluster.report_if_error(machine.reap_process(node, crash).await);
         }
-        let first = self.random.random_range(0..self.count());
-        for machine in 0..self.count() {
+        let first = self.random.random_range(0..self.machine_count());
+        for machine in 0..self.machine_count() {
             if self.random.random_bool(0.8) {
-                self.start((first + machine) % self.count()).await;
+                self.start_machine((first + machine) % self.machine_count()).await;
             }
         }
     }
 
     /// Stops a process gracefully: a leader hands over.
-    async fn stop(&mut self, machine: usize) {
-        self.note(&format!("stop m{}", machine + 1));
+    async fn stop_gracefully(&mut self, machine: usize) {
+        self.add_note(&format!("stop m{}", machine + 1));
         let stopped = self.machine(machine).stop().await;
-        self.cluster.expect(stopped);
+        self.cluster.report_if_error(stopped);
         if self.random.random_bool(0.5) {
-            self.start(machine).await;
+            self.start_machine(machine).await;
         }
     }
 
-    fn cut(&mut self, machine: usize, both_ways: bool) {
-        let count = self.count();
+    fn cut_random_link(&mut self, machine: usize, both_ways: bool) {
+        let count = self.machine_count();
         let other = (machine + self.random.random_range(1..count)) % count;
         self.cut_link(machine, other);
         if both_ways {
@@ -210,9 +206,8 @@ impl Faults {
         }
     }
 
-    /// Partitions a minority from all others.
-    fn split(&mut self, machine: usize) {
-        let count = self.count();
+    fn partition_minority(&mut self, machine: usize) {
+        let count = self.machine_count();
         let mut minority = vec![machine];
         while minority.len() < count / 2 && self.random.random_bool(0.5) {
             minority.push((minority[minority.len() - 1] + 1) % count);
@@ -222,7 +217,7 @@ impl Faults {
 
     fn isolate(&mut self, some: &[usize]) {
         for &one in some {
-            for other in (0..self.count()).filter(|other| !some.contains(other)) {
+            for other in (0..self.machine_count()).filter(|other| !some.contains(other)) {
                 self.cut_link(one, other);
                 self.cut_link(other, one);
             }
@@ -238,19 +233,19 @@ impl Faults {
         }
         let leader = shards[self.random.random_range(0..shards.len())].leader;
         let leader = leader.and_then(|leader| usize::try_from(leader.0).ok()?.checked_sub(1));
-        self.isolate(&[leader.filter(|&leader| leader < self.count()).unwrap_or(machine)]);
+        self.isolate(&[leader.filter(|&leader| leader < self.machine_count()).unwrap_or(machine)]);
     }
 
     /// Cuts one direction of each link, all the way round.
-    fn ring(&mut self) {
-        for machine in 0..self.count() {
-            self.cut_link((machine + 1) % self.count(), machine);
+    fn cut_ring(&mut self) {
+        for machine in 0..self.machine_count() {
+            self.cut_link((machine + 1) % self.machine_count(), machine);
         }
     }
 
-    fn freeze(&mut self, machine: usize) {
+    fn freeze_machine(&mut self, machine: usize) {
         let frozen = self.machine(machine).is_frozen();
-        self.note(&format!("{} m{}", if frozen { "thaw" } else { "freeze" }, machine + 1));
+        self.add_note(&format!("{} m{}", if frozen { "thaw" } else { "freeze" }, machine + 1));
         if frozen {
             self.machine(machine).thaw();
         } else {
@@ -260,63 +255,63 @@ impl Faults {
 
     fn slow_disk(&mut self, machine: usize) {
         let sync_ms = self.random.random_range(0..SLOW_SYNC_MS_MAX);
-        self.note(&format!("syncs of m{} take {sync_ms} ms", machine + 1));
+        self.add_note(&format!("syncs of m{} take {sync_ms} ms", machine + 1));
         self.machine(machine).disk.set_sync_latency(Duration::from_millis(sync_ms));
     }
 
     fn fill_disk(&mut self, machine: usize) {
         let free_bytes = self.random.random_range(0..FREE_BYTES_MAX);
-        self.note(&format!("the disk of m{} has {free_bytes} bytes left", machine + 1));
-        self.machine(machine).disk.fill(free_bytes);
+        self.add_note(&format!("the disk of m{} has {free_bytes} bytes left", machine + 1));
+        self.machine(machine).disk.set_free_bytes(free_bytes);
     }
 
-    fn slow_some_link(&mut self, machine: usize) {
-        let count = self.count();
+    fn slow_random_link(&mut self, machine: usize) {
+        let count = self.machine_count();
         let other = (machine + self.random.random_range(1..count)) % count;
         let delay_ms = self.random.random_range(0..SLOW_LINK_MS_MAX);
         self.slow_link(machine, other, delay_ms);
     }
 
     fn slow_link(&self, from: usize, to: usize, delay_ms: u64) {
-        self.note(&format!("m{} -> m{} takes {delay_ms} ms more", from + 1, to + 1));
-        self.cluster.network.slow(from, to, Duration::from_millis(delay_ms));
+        self.add_note(&format!("m{} -> m{} takes {delay_ms} ms more", from + 1, to + 1));
+        self.cluster.network.add_latency(from, to, Duration::from_millis(delay_ms));
     }
 
     /// Asks a machine, as an operator, to transfer a random shard to a random machine.
-    async fn transfer(&mut self, machine: usize) {
-        let shard = self.cluster.draw_shard(&mut self.random);
-        let to = self.random.random_range(0..self.count());
-        self.cluster.transfer(machine, shard, to).await;
+    async fn transfer_random_leader(&mut self, machine: usize) {
+        let shard = self.cluster.random_shard(&mut self.random);
+        let to = self.random.random_range(0..self.machine_count());
+        self.cluster.transfer_leader(machine, shard, to).await;
     }
 
     fn cut_link(&mut self, from: usize, to: usize) {
         if !self.cuts.contains(&(from, to)) {
-            self.note(&format!("cut m{} -> m{}", from + 1, to + 1));
-            self.cluster.network.cut(from, to);
+            self.add_note(&format!("cut m{} -> m{}", from + 1, to + 1));
+            self.cluster.network.cut_link(from, to);
             self.cuts.push((from, to));
         }
     }
 
     fn heal_all(&mut self) {
-        self.note("heal");
+        self.add_note("heal");
         for (from, to) in self.cuts.drain(..) {
-            self.cluster.network.heal(from, to);
+            self.cluster.network.heal_link(from, to);
         }
-        self.cluster.network.quicken();
+        self.cluster.network.clear_latency();
         for machine in self.cluster.machines.iter() {
             machine.thaw();
-            machine.disk.fill(u64::MAX);
+            machine.disk.set_free_bytes(u64::MAX);
             machine.disk.set_sync_latency(machine.sync_latency);
         }
     }
 
-    fn jump(&mut self, machine: usize) {
+    fn skew_clock(&mut self, machine: usize) {
         let skew_ms = match self.random.random_range(0..4) {
             0 => 0,
             1 => self.random.random_range(-3_600_000..3_600_000),
             _ => self.random.random_range(-2_000..2_000),
         };
-        self.note(&format!("the clock of m{} is off by {skew_ms} ms", machine + 1));
+        self.add_note(&format!("the clock of m{} is off by {skew_ms} ms", machine + 1));
         self.machine(machine).clock.skew_ms.store(skew_ms, Ordering::Relaxed);
     }
 }

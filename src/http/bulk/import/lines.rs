@@ -12,35 +12,35 @@ use steadfast_cli::api::bulk::{End, LineOf, Manifest};
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Revision, TtlMs, Value};
-use steadfast_raft::node::api::{Kind, Refusal, RequestError};
+use steadfast_raft::node::api::{RequestError, RequestRefusal, ValueType};
 use steadfast_raft::service::Node;
-use steadfast_state::commands::number::float;
-use steadfast_state::entry::call::{Call, Output};
+use steadfast_state::commands::number::parse_float;
+use steadfast_state::entry::call::{CallReply, RedisCall};
 use steadfast_state::entry::request::{BatchOptions, Condition, Predicate, WriteRequest};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::words::Words;
+use super::packed_strings::PackedStrings;
 use crate::http::body;
 use crate::http::head::BUFFER_BYTES_MAX;
 use crate::http::kv::ops;
-use crate::http::problem::{ErrorCode, RequestKind, request_error};
+use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
 
 /// Back-off when a node is overloaded.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 /// Bytes that an import may read for a window without a permit.
 const SMALL_BYTES: usize = 2 << 10;
 
-type Line = LineOf<Words>;
+type RawImportLine = LineOf<PackedStrings>;
 
 /// Reads a body line by line, buffering only the current line and its chunk. It waits for a permit
 /// before it reads more than a few lines, which bounds the memory of all imports together.
 #[derive(Debug)]
-pub(super) struct Lines {
+pub(super) struct ImportLineReader {
     body: Body,
     buffer: BytesMut,
     /// How much of the buffer is known to have no newline.
-    looked: usize,
+    searched_bytes: usize,
     ended: bool,
     windows: Arc<Semaphore>,
     permit: Option<OwnedSemaphorePermit>,
@@ -48,15 +48,15 @@ pub(super) struct Lines {
     held_bytes: usize,
 }
 
-impl Lines {
+impl ImportLineReader {
     pub(super) fn new(body: Body, windows: Arc<Semaphore>) -> Self {
         let buffer = BytesMut::new();
-        Self { body, buffer, looked: 0, ended: false, windows, permit: None, held_bytes: 0 }
+        Self { body, buffer, searched_bytes: 0, ended: false, windows, permit: None, held_bytes: 0 }
     }
 
     /// Lets other imports go first, now that all lines returned so far are written. The start of a
     /// long line keeps the permit.
-    pub(super) fn release(&mut self) {
+    pub(super) fn release_permit(&mut self) {
         self.held_bytes = self.buffer.len();
         if self.held_bytes <= BUFFER_BYTES_MAX {
             // The old buffer is as large as the longest line.
@@ -67,10 +67,7 @@ impl Lines {
 
     /// Returns the next line without its end. The last one needs none. Waiting for a permit extends
     /// the deadline. Cancelling the call loses nothing.
-    pub(super) async fn next(
-        &mut self,
-        mut deadline: Instant,
-    ) -> Result<Option<Bytes>, Box<Problem>> {
+    pub(super) async fn next_line(&mut self, mut deadline: Instant) -> Result<Option<Bytes>, Box<Problem>> {
         loop {
             if SMALL_BYTES < self.held_bytes && self.permit.is_none() {
                 let began = Instant::now();
@@ -78,19 +75,19 @@ impl Lines {
                 self.permit = Some(permit.expect("nothing closes this semaphore"));
                 deadline += began.elapsed();
             }
-            let end = self.buffer[self.looked..].iter().position(|byte| *byte == b'\n');
+            let end = self.buffer[self.searched_bytes..].iter().position(|byte| *byte == b'\n');
             if let Some(end) = end {
-                let mut line = self.buffer.split_to(self.looked + end + 1);
+                let mut line = self.buffer.split_to(self.searched_bytes + end + 1);
                 line.truncate(line.len() - 1);
-                self.looked = 0;
+                self.searched_bytes = 0;
                 return Ok(Some(line.freeze()));
             }
-            self.looked = self.buffer.len();
-            if limits::IMPORT_LINE_BYTES_MAX < self.looked {
-                return Err(too_long());
+            self.searched_bytes = self.buffer.len();
+            if limits::IMPORT_LINE_BYTES_MAX < self.searched_bytes {
+                return Err(line_too_long_error());
             }
             if self.ended {
-                self.looked = 0;
+                self.searched_bytes = 0;
                 let rest = self.buffer.split().freeze();
                 return Ok(Some(rest).filter(|rest| !rest.is_empty()));
             }
@@ -101,71 +98,63 @@ impl Lines {
                     self.held_bytes += chunk.len();
                     self.buffer.extend_from_slice(&chunk);
                 }
-                Ok(Some(Err(error))) => return Err(body::incomplete(&error)),
+                Ok(Some(Err(error))) => return Err(body::truncated_body_error(&error)),
                 Ok(None) => self.ended = true,
-                Err(_elapsed) => return Err(body::late()),
+                Err(_elapsed) => return Err(body::body_timeout_error()),
             }
         }
     }
 }
 
-fn too_long() -> Box<Problem> {
+fn line_too_long_error() -> Box<Problem> {
     let max = limits::IMPORT_LINE_BYTES_MAX;
     let detail = format!("it has more than {max} bytes, too many for any key and value");
     ErrorCode::TooLarge.with_title("A line is too long", detail, "send one key per line")
 }
 
-/// A parsed line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum ParsedLine {
-    /// The manifest.
+pub(super) enum ImportLine {
     Manifest(Manifest),
-    /// A key to store.
-    Put(Put),
+    Put(ImportRecord),
     /// More items for the key of the line before.
-    More(Key, Items),
+    MoreItems(Key, ImportItems),
     /// An export cursor; ignored.
     Cursor,
-    /// The end mark.
     End(End),
-    /// Nothing.
     Blank,
 }
 
 /// A key to store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Put {
+pub(super) struct ImportRecord {
     pub(super) key: Key,
-    pub(super) holds: Content,
-    pub(super) expiry: Expiry,
+    pub(super) content: ImportContent,
+    pub(super) expiry: ImportExpiry,
 }
 
-/// The content of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Content {
-    /// A plain value.
+pub(super) enum ImportContent {
     Value(Value),
     /// A collection, from the items of one line or several.
-    Items(Vec<Items>),
+    Items(Vec<ImportItems>),
 }
 
-/// A key's expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Expiry {
-    ForEver,
+pub(super) enum ImportExpiry {
+    Never,
     /// Relative to now.
-    For(TtlMs),
+    After(TtlMs),
     /// Absolute, in Unix milliseconds.
-    Until(u64),
+    At(u64),
 }
 
-impl Expiry {
+impl ImportExpiry {
     /// Returns its time to live as of `now_ms`. The error is that it has passed.
-    pub(super) fn ttl(self, now_ms: u64) -> Result<Option<TtlMs>, ()> {
+    pub(super) fn remaining_ttl(self, now_ms: u64) -> Result<Option<TtlMs>, ()> {
         match self {
-            Self::ForEver => Ok(None),
-            Self::For(ttl) => Ok(Some(ttl)),
-            Self::Until(due_ms) => match due_ms.saturating_sub(now_ms) {
+            Self::Never => Ok(None),
+            Self::After(ttl) => Ok(Some(ttl)),
+            Self::At(due_ms) => match due_ms.saturating_sub(now_ms) {
                 0 => Err(()),
                 left => Ok(Some(TtlMs(left.min(limits::TTL_MS_MAX)))),
             },
@@ -173,22 +162,21 @@ impl Expiry {
     }
 }
 
-/// Reads a line.
-pub(super) fn parse(text: &[u8]) -> Result<ParsedLine, Box<Problem>> {
+pub(super) fn parse_line(text: &[u8]) -> Result<ImportLine, Box<Problem>> {
     // Concatenated files may each start with a byte order mark.
     let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
     // Derived deserializers also accept arrays for structs.
     match text.trim_ascii_start().first() {
-        None => return Ok(ParsedLine::Blank),
+        None => return Ok(ImportLine::Blank),
         Some(b'{') => {}
-        Some(_) => return Err(bad("it is not a JSON object".to_owned())),
+        Some(_) => return Err(bad_line_error("it is not a JSON object".to_owned())),
     }
-    let line: Line = serde_json::from_slice(text).map_err(|error| bad(error.to_string()))?;
+    let line: RawImportLine = serde_json::from_slice(text).map_err(|error| bad_line_error(error.to_string()))?;
     match line {
-        Line { export: Some(_), .. } | Line { cursor: Some(_), .. } | Line { end: Some(_), .. } => {
-            mark(line)
-        }
-        Line {
+        RawImportLine { export: Some(_), .. }
+        | RawImportLine { cursor: Some(_), .. }
+        | RawImportLine { end: Some(_), .. } => parse_control_line(line),
+        RawImportLine {
             key,
             key64,
             value,
@@ -202,209 +190,203 @@ pub(super) fn parse(text: &[u8]) -> Result<ParsedLine, Box<Problem>> {
             ..
         } => {
             let expiry = match (ttl_ms, expires_at_ms) {
-                (None, None) => Expiry::ForEver,
-                (_, Some(due_ms)) => Expiry::Until(due_ms),
-                (Some(ms @ 1..=limits::TTL_MS_MAX), None) => Expiry::For(TtlMs(ms)),
-                (Some(ms), None) => return Err(bad(format!("ttl_ms cannot be {ms}"))),
+                (None, None) => ImportExpiry::Never,
+                (_, Some(due_ms)) => ImportExpiry::At(due_ms),
+                (Some(ms @ 1..=limits::TTL_MS_MAX), None) => ImportExpiry::After(TtlMs(ms)),
+                (Some(ms), None) => return Err(bad_line_error(format!("ttl_ms cannot be {ms}"))),
             };
-            let key = ops::key(key, key64, "")?;
-            let holds = match (kind, items) {
-                (None, None) if !more => Content::Value(ops::value(value, value64, "")?),
+            let key = ops::parse_key(key, key64, "")?;
+            let content = match (kind, items) {
+                (None, None) if !more => ImportContent::Value(ops::parse_value(value, value64, "")?),
                 (Some(kind), Some(items)) if value.is_none() && value64.is_none() => {
-                    let items = Items::parse(&kind, items, ends).map_err(bad)?;
+                    let items = ImportItems::parse(&kind, items, ends).map_err(bad_line_error)?;
                     if more {
-                        return Ok(ParsedLine::More(key, items));
+                        return Ok(ImportLine::MoreItems(key, items));
                     }
-                    Content::Items(vec![items])
+                    ImportContent::Items(vec![items])
                 }
                 _ => {
-                    return Err(bad("it must have either a value, or a type and items".to_owned()));
+                    return Err(bad_line_error("it must have either a value, or a type and items".to_owned()));
                 }
             };
-            Ok(ParsedLine::Put(Put { key, holds, expiry }))
+            Ok(ImportLine::Put(ImportRecord { key, content, expiry }))
         }
     }
 }
 
 /// Parses a manifest, cursor or end line, which must have no other fields.
-fn mark(line: Line) -> Result<ParsedLine, Box<Problem>> {
-    let only = |kept: Line| line == kept;
-    let none = Line::default;
-    if only(Line { cursor: line.cursor.clone(), ..none() }) {
-        return Ok(ParsedLine::Cursor);
+fn parse_control_line(line: RawImportLine) -> Result<ImportLine, Box<Problem>> {
+    let only = |kept: RawImportLine| line == kept;
+    let none = RawImportLine::default;
+    if only(RawImportLine { cursor: line.cursor.clone(), ..none() }) {
+        return Ok(ImportLine::Cursor);
     }
-    if only(Line { export: line.export.clone(), ..none() }) {
-        return Ok(line.export.map_or(ParsedLine::Blank, ParsedLine::Manifest));
+    if only(RawImportLine { export: line.export.clone(), ..none() }) {
+        return Ok(line.export.map_or(ImportLine::Blank, ImportLine::Manifest));
     }
-    if only(Line { end: line.end, ..none() }) {
-        return Ok(line.end.map_or(ParsedLine::Blank, ParsedLine::End));
+    if only(RawImportLine { end: line.end, ..none() }) {
+        return Ok(line.end.map_or(ImportLine::Blank, ImportLine::End));
     }
-    Err(bad("it has conflicting fields".to_owned()))
+    Err(bad_line_error("it has conflicting fields".to_owned()))
 }
 
-/// Rejects a line.
-pub(super) fn bad(detail: String) -> Box<Problem> {
+pub(super) fn bad_line_error(detail: String) -> Box<Problem> {
     ErrorCode::BadLine.with_detail(detail)
 }
 
-/// Limits on one command, in words and bytes.
-const WORDS_AT_ONCE: usize = 4_096;
-const BYTES_AT_ONCE: usize = 512 << 10;
+/// Limits on one command, in arguments and bytes.
+const COMMAND_ARGS_MAX: usize = 4_096;
+const COMMAND_BYTES_MAX: usize = 512 << 10;
 /// Maximum size of an item, such as a field with its value: it must fit in one entry with the key's
 /// delete and expire commands.
 const ITEM_BYTES_MAX: usize = limits::TRANSACTION_BYTES_MAX - (16 << 10);
 
-/// The items of a line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Items {
-    kind: Kind,
-    words: Words,
+pub(super) struct ImportItems {
+    kind: ValueType,
+    args: PackedStrings,
     /// When each expires, where some do: 0 is never.
-    ends: Vec<u64>,
+    deadlines_ms: Vec<u64>,
 }
 
-impl Items {
+impl ImportItems {
     /// Checks the items of a line.
-    fn parse(kind: &str, words: Words, ends: Option<Vec<u64>>) -> Result<Self, String> {
-        let collects = |kind: &Kind| *kind != Kind::String;
-        let kind = Kind::named(kind).filter(collects);
+    fn parse(kind: &str, args: PackedStrings, ends: Option<Vec<u64>>) -> Result<Self, String> {
+        let collects = |kind: &ValueType| *kind != ValueType::String;
+        let kind = ValueType::from_name(kind).filter(collects);
         let kind = kind.ok_or("its type must be hash, list, set, stream, zset or MBbloom--")?;
-        if words.iter().any(|word| limits::VALUE_BYTES_MAX < word.len()) {
+        if args.iter().any(|word| limits::VALUE_BYTES_MAX < word.len()) {
             return Err(format!("an item is longer than {} bytes", limits::VALUE_BYTES_MAX));
         }
-        if !words.iter().all(|word| kind.accepts(word)) {
+        if !args.iter().all(|word| kind.accepts_item(word)) {
             return Err(format!("an item is not part of an exported {}", kind.name()));
         }
-        let items = Self { kind, words, ends: ends.unwrap_or_default() };
-        if items.len() == 0 || !items.words.len().is_multiple_of(items.width()) {
+        let items = Self { kind, args, deadlines_ms: ends.unwrap_or_default() };
+        if items.len() == 0 || !items.args.len().is_multiple_of(items.args_per_item()) {
             return Err("its items are empty or incomplete".to_owned());
         }
-        if (0..items.len()).any(|index| ITEM_BYTES_MAX < items.bytes_of(index)) {
+        if (0..items.len()).any(|index| ITEM_BYTES_MAX < items.item_bytes(index)) {
             return Err(format!("an item has more than {ITEM_BYTES_MAX} bytes in all"));
         }
-        if kind == Kind::SortedSet
-            && let Some(score) = items.words.iter().skip(1).step_by(2).find(|it| float(it).is_err())
+        if kind == ValueType::SortedSet
+            && let Some(score) = items.args.iter().skip(1).step_by(2).find(|it| parse_float(it).is_err())
         {
             return Err(format!("\"{}\" is not a valid score", score.escape_ascii()));
         }
-        if !items.ends.is_empty() && (kind != Kind::Hash || items.ends.len() != items.len()) {
+        if !items.deadlines_ms.is_empty() && (kind != ValueType::Hash || items.deadlines_ms.len() != items.len()) {
             return Err("fields_expire_at_ms must have one number per hash field".to_owned());
         }
         Ok(items)
     }
 
-    /// Returns the number of words of an item.
-    fn width(&self) -> usize {
-        if matches!(self.kind, Kind::Hash | Kind::SortedSet) { 2 } else { 1 }
+    fn args_per_item(&self) -> usize {
+        if matches!(self.kind, ValueType::Hash | ValueType::SortedSet) { 2 } else { 1 }
     }
 
     fn len(&self) -> usize {
-        self.words.len() / self.width()
+        self.args.len() / self.args_per_item()
     }
 
     fn item(&self, index: usize) -> impl DoubleEndedIterator<Item = &[u8]> {
-        (index * self.width()..(index + 1) * self.width()).map(|word| self.words.get(word))
+        (index * self.args_per_item()..(index + 1) * self.args_per_item()).map(|word| self.args.get(word))
     }
 
-    fn bytes_of(&self, index: usize) -> usize {
+    fn item_bytes(&self, index: usize) -> usize {
         self.item(index).map(<[u8]>::len).sum()
     }
 
     /// Returns a command that adds items from `start` on to a key, and the index of the next item.
-    fn call(&self, node: &Node, key: &Key, start: usize) -> (Call, usize) {
-        let end_of = |index: usize| self.ends.get(index).copied().unwrap_or(0);
-        let (end, mut next, mut bytes) = (end_of(start), start + 1, self.bytes_of(start));
-        while next < self.len().min(start + WORDS_AT_ONCE / self.width())
+    fn build_add_call(&self, node: &Node, key: &Key, start: usize) -> (RedisCall, usize) {
+        let end_of = |index: usize| self.deadlines_ms.get(index).copied().unwrap_or(0);
+        let (end, mut next, mut bytes) = (end_of(start), start + 1, self.item_bytes(start));
+        while next < self.len().min(start + COMMAND_ARGS_MAX / self.args_per_item())
             && end_of(next) == end
-            && bytes + self.bytes_of(next) <= BYTES_AT_ONCE
+            && bytes + self.item_bytes(next) <= COMMAND_BYTES_MAX
         {
-            bytes += self.bytes_of(next);
+            bytes += self.item_bytes(next);
             next += 1;
         }
         let mut words = vec![Bytes::copy_from_slice(key.as_bytes())];
         let name: &[u8] = match self.kind {
-            Kind::Hash if end != 0 => {
+            ValueType::Hash if end != 0 => {
                 let (until, count) = (end.to_string().into(), (next - start).to_string().into());
                 words.extend(["PXAT".into(), until, "FIELDS".into(), count]);
                 b"HSETEX"
             }
-            Kind::Hash => b"HSET",
-            Kind::List | Kind::String => b"RPUSH",
-            Kind::Set => b"SADD",
-            Kind::SortedSet => b"ZADD",
-            Kind::Stream => b"XLOAD",
-            Kind::Bloom => b"BF.LOAD",
+            ValueType::Hash => b"HSET",
+            ValueType::List | ValueType::String => b"RPUSH",
+            ValueType::Set => b"SADD",
+            ValueType::SortedSet => b"ZADD",
+            ValueType::Stream => b"XLOAD",
+            ValueType::Bloom => b"BF.LOAD",
         };
         for item in (start..next).map(|index| self.item(index).map(Bytes::copy_from_slice)) {
             // The command has the score first.
-            if self.kind == Kind::SortedSet { words.extend(item.rev()) } else { words.extend(item) }
+            if self.kind == ValueType::SortedSet { words.extend(item.rev()) } else { words.extend(item) }
         }
-        (node.parse(name, words).expect("its items were checked"), next)
+        (node.parse_call(name, words).expect("its items were checked"), next)
     }
 }
 
-/// The destination of a collection.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Destination<'a> {
+pub(super) struct ImportDestination<'a> {
     pub(super) key: &'a Key,
     /// Whether the items are appended to the existing ones.
-    pub(super) more: bool,
-    /// Whether a key that is there stays as it is.
+    pub(super) appends: bool,
+    /// Whether existing keys are left unchanged.
     pub(super) if_absent: bool,
-    pub(super) expiry: Expiry,
+    pub(super) expiry: ImportExpiry,
 }
 
-/// Why a collection is not stored.
 #[derive(Debug)]
-pub(super) struct StoreError {
+pub(super) struct ImportStoreError {
     pub(super) problem: Box<Problem>,
     /// Whether a part of it is.
-    pub(super) in_part: bool,
+    pub(super) is_partial: bool,
 }
 
-impl StoreError {
-    pub(super) fn by(error: &RequestError, node: &Node, in_part: bool) -> Self {
-        Self { problem: request_error(error, RequestKind::Write, &node.status()), in_part }
+impl ImportStoreError {
+    pub(super) fn from_request_error(error: &RequestError, node: &Node, is_partial: bool) -> Self {
+        Self { problem: request_error_to_problem(error, ReadOrWrite::Write, &node.status()), is_partial }
     }
 }
 
 /// Fails if a call did. The others of its batch have taken effect.
-fn check_outputs(outputs: &[Output]) -> Result<(), StoreError> {
-    outputs.iter().find_map(Output::failure).map_or(Ok(()), |why| {
+fn check_replies(outputs: &[CallReply]) -> Result<(), ImportStoreError> {
+    outputs.iter().find_map(CallReply::failure).map_or(Ok(()), |why| {
         let why = format!("its key is now missing or incomplete, since items were refused ({why})");
-        Err(StoreError {
+        Err(ImportStoreError {
             problem: ErrorCode::CommandFailed.with_title("Items were not stored", why, ""),
-            in_part: true,
+            is_partial: true,
         })
     })
 }
 
 /// Stores a collection, a command at a time.
-pub(super) async fn store(
+pub(super) async fn store_collection(
     node: &Node,
-    place: Destination<'_>,
-    items: &[Items],
+    place: ImportDestination<'_>,
+    items: &[ImportItems],
     deadline: Instant,
-) -> Result<LineResult, StoreError> {
-    let Destination { key, more, if_absent, expiry } = place;
+) -> Result<ImportLineOutcome, ImportStoreError> {
+    let ImportDestination { key, appends, if_absent, expiry } = place;
     let word = || Bytes::copy_from_slice(key.as_bytes());
-    let parse = |name: &[u8], words| node.parse(name, words).expect("these words are its own");
+    let parse = |name: &[u8], words| node.parse_call(name, words).expect("these words are its own");
     // Revision 0 stands for a missing key.
-    let batch = |revision: Option<Revision>, calls: Vec<Call>| {
+    let batch = |revision: Option<Revision>, calls: Vec<RedisCall>| {
         let predicate = revision.map(|revision| Predicate::Unchanged { revision, since: None });
         let condition = predicate.map(|predicate| Condition { key: key.clone(), predicate });
         WriteRequest::batch(Vec::from_iter(condition), calls, BatchOptions::default())
     };
-    let mut in_part = more;
+    let mut in_part = appends;
     // All earlier fields of a hash may have expired, while later ones live.
-    let may_be_empty =
-        items.iter().any(|it| it.kind == Kind::Hash && (more || !it.ends.is_empty()));
+    let may_be_empty = items.iter().any(|it| it.kind == ValueType::Hash && (appends || !it.deadlines_ms.is_empty()));
     let (mut index, mut start) = (0, 0);
     while let Some(line) = items.get(index) {
-        let (call, next) = line.call(node, key, start);
+        let (call, next) = line.build_add_call(node, key, start);
         (index, start) = if next < line.len() { (index, next) } else { (index + 1, 0) };
         loop {
-            let Ok(ttl) = expiry.ttl(node.wall_ms()) else { return Ok(LineResult::Expired) };
+            let Ok(ttl) = expiry.remaining_ttl(node.wall_ms()) else { return Ok(ImportLineOutcome::Expired) };
             let first: &[u8] = if in_part { b"EXISTS" } else { b"DEL" };
             let mut calls = vec![parse(first, vec![word()]), call.clone()];
             // Set each time: if the key expires midway, the rest must not live forever.
@@ -413,35 +395,34 @@ pub(super) async fn store(
             let error = match node.write(request, deadline).await {
                 Ok(done) => {
                     let Some(outputs) = done.body.into_outputs() else {
-                        return Ok(LineResult::Kept);
+                        return Ok(ImportLineOutcome::Kept);
                     };
-                    check_outputs(&outputs)?;
-                    if in_part && !may_be_empty && outputs[0] == Output::Integer(0) {
+                    check_replies(&outputs)?;
+                    if in_part && !may_be_empty && outputs[0] == CallReply::Integer(0) {
                         // It expired, or was evicted or deleted: the later items must not look like
                         // the whole collection.
                         let delete = vec![parse(b"DEL", vec![word()])];
                         let delete = batch(Some(done.header.applied), delete);
                         let removed = node.write(delete, deadline).await;
                         return removed
-                            .map(|_| LineResult::Expired)
-                            .map_err(|error| StoreError::by(&error, node, true));
+                            .map(|_| ImportLineOutcome::Expired)
+                            .map_err(|error| ImportStoreError::from_request_error(&error, node, true));
                     }
                     break;
                 }
                 Err(error) => error,
             };
             if !back_off(&error, deadline).await {
-                return Err(StoreError::by(&error, node, in_part));
+                return Err(ImportStoreError::from_request_error(&error, node, in_part));
             }
         }
         in_part = true;
     }
-    Ok(LineResult::Stored)
+    Ok(ImportLineOutcome::Stored)
 }
 
-/// The result of one line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LineResult {
+pub(super) enum ImportLineOutcome {
     Stored,
     Kept,
     Expired,
@@ -451,10 +432,8 @@ pub(super) enum LineResult {
 /// to retry.
 pub(super) async fn back_off(error: &RequestError, deadline: Instant) -> bool {
     // It was certainly not applied.
-    let is_busy = matches!(
-        error,
-        RequestError::NotApplied(Refusal::Overloaded { .. } | Refusal::LogFull { .. })
-    );
+    let is_busy =
+        matches!(error, RequestError::NotApplied(RequestRefusal::Overloaded { .. } | RequestRefusal::LogFull { .. }));
     let passes = is_busy && Instant::now() + BUSY_PAUSE < deadline;
     if passes {
         sleep(BUSY_PAUSE).await;

@@ -17,7 +17,7 @@ use steadfast_cli::api::bulk::{End, ImportAnswer, NDJSON};
 use steadfast_cli::api::problem::{Outcome, Problem, Retry};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, NodeId};
-use steadfast_raft::node::api::{Refusal, RequestError};
+use steadfast_raft::node::api::{RequestError, RequestRefusal};
 use steadfast_raft::service::Node;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{KeyCommand, Predicate, WriteRequest};
@@ -25,140 +25,129 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use self::lines::{
-    Content, Destination, Expiry, Items, LineResult, Lines, ParsedLine, Put, StoreError, back_off,
-    bad,
+    ImportContent, ImportDestination, ImportExpiry, ImportItems, ImportLine, ImportLineOutcome, ImportLineReader,
+    ImportRecord, ImportStoreError, back_off, bad_line_error,
 };
-use crate::http::problem::{ErrorCode, RequestKind, request_error};
-use crate::http::query::{Name, Query};
-use crate::http::response::json;
+use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
+use crate::http::query::{QueryParam, QueryParams};
+use crate::http::response::json_response;
 use crate::http::{auth, body, list};
-use crate::listener::Draining;
+use crate::listener::DrainSignal;
 
 mod lines;
-mod words;
+mod packed_strings;
 
 const EXAMPLE: &str = "send the output of GET /v1/export, as application/x-ndjson";
 
 /// How long a window waits for more lines: a slow sender must not keep other imports waiting.
 const WINDOW_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Why an import stopped.
 #[derive(Debug)]
-pub(super) struct Stopped {
+pub(super) struct ImportFailure {
     pub(super) problem: Box<Problem>,
     /// All lines up to this one are processed.
     pub(super) lines: u64,
 }
 
-/// What a line asks for.
 #[derive(Debug)]
-enum LineAction {
-    /// To store a key.
-    Put(Put),
+enum ImportAction {
+    Put(ImportRecord),
     /// To add items to the collection of the line before.
-    More(Last, Items),
-    /// Nothing.
+    MoreItems(OpenImportCollection, ImportItems),
     Nothing,
 }
 
-/// How an import is to be executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Parameters {
+struct ImportParams {
     /// The number of the first line of the body.
     first_line: u64,
-    /// Whether keys that are there stay as they are.
+    /// Whether existing keys are left unchanged.
     if_absent: bool,
     /// Timeout for a stalled body, and for each window.
     timeout: Duration,
 }
 
-/// An import in progress.
 #[derive(Debug)]
-struct Import<'a> {
+struct ImportJob<'a> {
     node: &'a Node,
-    asked: Parameters,
+    params: ImportParams,
     /// The number of the last line that was read.
-    read: u64,
-    /// Keys that were read.
-    keys: u64,
+    lines_read: u64,
+    keys_read: u64,
     /// Results so far, covering all lines up to its last.
     done: ImportAnswer,
     /// The collection that the next line may continue.
-    last: Option<Last>,
+    last: Option<OpenImportCollection>,
 }
 
 /// The collection of the line before.
 #[derive(Clone, Debug)]
-struct Last {
+struct OpenImportCollection {
     key: Key,
-    expiry: Expiry,
+    expiry: ImportExpiry,
     /// The result of its items so far, once written.
-    result: Option<LineResult>,
+    result: Option<ImportLineOutcome>,
 }
 
 /// Lines that are executed together.
 #[derive(Debug, Default)]
-struct Window {
+struct ImportWindow {
     /// What to store, by key.
-    puts: BTreeMap<Key, Latest>,
-    /// Lines.
+    puts: BTreeMap<Key, ImportKeyWrite>,
     count: usize,
     bytes: usize,
-    /// The number of its last line.
-    upto: u64,
+    last_line: u64,
 }
 
 /// The winning line for one key in a window, the only one that is written.
 #[derive(Debug)]
-struct Latest {
-    put: Put,
+struct ImportKeyWrite {
+    put: ImportRecord,
     first_line: u64,
     last_line: u64,
     /// The result of the other lines.
-    others: Vec<LineResult>,
+    others: Vec<ImportLineOutcome>,
     /// Whether it continues a collection from the previous window.
     more: bool,
     /// Whether the next line may continue it: not if its own line was skipped.
     open: bool,
 }
 
-/// Imports a body.
-pub(super) async fn import(
+pub(super) async fn run_import(
     node: &Node,
-    draining: Draining,
+    draining: DrainSignal,
     windows: Arc<Semaphore>,
     request: Request,
-) -> Result<Response, Stopped> {
+) -> Result<Response, ImportFailure> {
     let (head, body) = request.into_parts();
-    let asked = parse(&head.uri, &head.headers);
-    let asked = asked.map_err(|problem| Stopped { problem, lines: 0 })?;
-    let before = asked.first_line - 1;
+    let params = parse_import_request(&head.uri, &head.headers);
+    let params = params.map_err(|problem| ImportFailure { problem, lines: 0 })?;
+    let before = params.first_line - 1;
     let done = ImportAnswer { lines: before, ..ImportAnswer::default() };
-    let mut import = Import { node, asked, read: before, keys: 0, done, last: None };
-    match Box::pin(import.run(Lines::new(body, windows), draining)).await {
+    let mut import = ImportJob { node, params, lines_read: before, keys_read: 0, done, last: None };
+    match Box::pin(import.run(ImportLineReader::new(body, windows), draining)).await {
         Ok(()) => {
             let result = import.last.as_ref().and_then(|last| last.result);
-            import.done.passed_over = result.is_some_and(|result| result != LineResult::Stored);
-            Ok(json(StatusCode::OK, &import.done))
+            import.done.passed_over = result.is_some_and(|result| result != ImportLineOutcome::Stored);
+            Ok(json_response(StatusCode::OK, &import.done))
         }
-        Err(problem) => Err(Stopped { problem, lines: import.done.lines }),
+        Err(problem) => Err(ImportFailure { problem, lines: import.done.lines }),
     }
 }
 
-/// Parses the request head.
-fn parse(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<Problem>> {
+fn parse_import_request(uri: &Uri, headers: &HeaderMap) -> Result<ImportParams, Box<Problem>> {
     auth::check_origin(headers)?;
     body::check_encoding(headers)?;
-    let media = body::media(headers);
+    let media = body::media_type(headers);
     if !media.eq_ignore_ascii_case(NDJSON) {
         let detail = format!("the Content-Type is {media:?}, not {NDJSON}");
         return Err(ErrorCode::NotNdjson.with_hint(detail, EXAMPLE));
     }
     list::require_forwarding(headers)?;
-    let query = Query::parse(uri, &[Name::FirstLine, Name::IfAbsent, Name::Timeout])?;
+    let query = QueryParams::parse(uri, &[QueryParam::FirstLine, QueryParam::IfAbsent, QueryParam::Timeout])?;
     let timeout = query.timeout(limits::TIMEOUT_MAX)?;
-    let if_absent = query.flag(Name::IfAbsent)?;
-    let first_line = match query.get(Name::FirstLine) {
+    let if_absent = query.parse_bool_param(QueryParam::IfAbsent)?;
+    let first_line = match query.get(QueryParam::FirstLine) {
         None => 1,
         Some(text) => match text.parse() {
             Ok(line @ 1..=FIRST_LINE_MAX) => line,
@@ -168,126 +157,123 @@ fn parse(uri: &Uri, headers: &HeaderMap) -> Result<Parameters, Box<Problem>> {
             }
         },
     };
-    Ok(Parameters { first_line, if_absent, timeout })
+    Ok(ImportParams { first_line, if_absent, timeout })
 }
 
 /// More lines than any file has, as the OpenAPI document states; sums with it cannot overflow.
 const FIRST_LINE_MAX: u64 = 1 << 47;
 
-impl Import<'_> {
-    async fn run(&mut self, mut lines: Lines, mut draining: Draining) -> Result<(), Box<Problem>> {
+impl ImportJob<'_> {
+    async fn run(&mut self, mut lines: ImportLineReader, mut draining: DrainSignal) -> Result<(), Box<Problem>> {
         loop {
-            let mut window = Window { upto: self.read, ..Window::default() };
+            let mut window = ImportWindow { last_line: self.lines_read, ..ImportWindow::default() };
             let filled = tokio::select! {
                 biased;
                 // What it has read and not written is not imported.
-                () = draining.begun() => return Err(self.stopping()),
-                filled = self.fill(&mut window, &mut lines) => filled,
+                () = draining.wait() => return Err(self.shutdown_error()),
+                filled = self.fill_window(&mut window, &mut lines) => filled,
             };
             // Lines before an invalid one are still imported.
-            self.write(window).await?;
-            lines.release();
-            if !filled.map_err(|problem| self.stopped_by(*problem))? {
+            self.write_window(window).await?;
+            lines.release_permit();
+            if !filled.map_err(|problem| self.error_with_progress(*problem))? {
                 break;
             }
         }
-        if self.read == 0 {
+        if self.lines_read == 0 {
             return Err(ErrorCode::BadManifest.with_detail("the body is empty"));
         }
         Ok(())
     }
 
     /// Reads lines until the window is full, or there are no more.
-    async fn fill(&mut self, window: &mut Window, lines: &mut Lines) -> Result<bool, Box<Problem>> {
+    async fn fill_window(
+        &mut self,
+        window: &mut ImportWindow,
+        lines: &mut ImportLineReader,
+    ) -> Result<bool, Box<Problem>> {
         let mut closes = None;
-        while window.count < limits::IMPORT_WINDOW_KEYS_MAX
-            && window.bytes < limits::IMPORT_WINDOW_BYTES_MAX
-        {
+        while window.count < limits::IMPORT_WINDOW_KEYS_MAX && window.bytes < limits::IMPORT_WINDOW_BYTES_MAX {
             // Yield, so that buffered lines do not starve other tasks.
             tokio::task::consume_budget().await;
-            let deadline = Instant::now() + self.asked.timeout;
+            let deadline = Instant::now() + self.params.timeout;
             let next = match closes {
-                None => lines.next(deadline).await,
-                Some(closes) => match timeout_at(closes, lines.next(deadline)).await {
+                None => lines.next_line(deadline).await,
+                Some(closes) => match timeout_at(closes, lines.next_line(deadline)).await {
                     Ok(next) => next,
                     Err(_elapsed) => break,
                 },
             };
             let Some(text) = next? else { return Ok(false) };
             closes.get_or_insert_with(|| Instant::now() + WINDOW_TIME_MAX);
-            let taken = self.take(lines::parse(&text)?)?;
-            self.read += 1;
+            let taken = self.accept_line(lines::parse_line(&text)?)?;
+            self.lines_read += 1;
             match taken {
-                LineAction::Put(put) => {
-                    window.put(put, self.read, self.asked.if_absent, self.node.wall_ms());
-                    self.keys += 1;
+                ImportAction::Put(put) => {
+                    window.add_record(put, self.lines_read, self.params.if_absent, self.node.wall_ms());
+                    self.keys_read += 1;
                 }
-                LineAction::More(last, items) => window.more(last, items, self.read),
-                LineAction::Nothing => {}
+                ImportAction::MoreItems(last, items) => window.add_more_items(last, items, self.lines_read),
+                ImportAction::Nothing => {}
             }
             window.count += 1;
             window.bytes += text.len();
-            window.upto = self.read;
+            window.last_line = self.lines_read;
         }
         Ok(true)
     }
 
-    /// Takes the line after the last one.
-    fn take(&mut self, line: ParsedLine) -> Result<LineAction, Box<Problem>> {
-        let first = self.read == 0;
-        if self.done.ended && line != ParsedLine::Blank {
-            return Err(bad("there is data after the end marker".to_owned()));
+    fn accept_line(&mut self, line: ImportLine) -> Result<ImportAction, Box<Problem>> {
+        let first = self.lines_read == 0;
+        if self.done.ended && line != ImportLine::Blank {
+            return Err(bad_line_error("there is data after the end marker".to_owned()));
         }
         match line {
-            ParsedLine::Manifest(manifest) if first => match manifest.unreadable() {
+            ImportLine::Manifest(manifest) if first => match manifest.unreadable() {
                 Some(why) => Err(ErrorCode::BadManifest.with_detail(why)),
-                None => Ok(LineAction::Nothing),
+                None => Ok(ImportAction::Nothing),
             },
-            ParsedLine::Manifest(_) => {
-                Err(bad("a manifest is allowed only on the first line".to_owned()))
-            }
-            ParsedLine::End(End { keys }) => {
-                if self.asked.first_line == 1 && keys != self.keys {
-                    let came = self.keys;
-                    return Err(bad(format!("it declares {keys} keys, but {came} were received")));
+            ImportLine::Manifest(_) => Err(bad_line_error("a manifest is allowed only on the first line".to_owned())),
+            ImportLine::End(End { keys }) => {
+                if self.params.first_line == 1 && keys != self.keys_read {
+                    let came = self.keys_read;
+                    return Err(bad_line_error(format!("it declares {keys} keys, but {came} were received")));
                 }
                 self.done.ended = true;
-                Ok(LineAction::Nothing)
+                Ok(ImportAction::Nothing)
             }
-            ParsedLine::Put(put) => {
+            ImportLine::Put(put) => {
                 let (key, expiry, result) = (put.key.clone(), put.expiry, None);
-                let collects = matches!(put.holds, Content::Items(_));
-                self.last = collects.then_some(Last { key, expiry, result });
-                Ok(LineAction::Put(put))
+                let collects = matches!(put.content, ImportContent::Items(_));
+                self.last = collects.then_some(OpenImportCollection { key, expiry, result });
+                Ok(ImportAction::Put(put))
             }
-            ParsedLine::More(key, items) => {
-                if self.last.is_none() && self.read + 1 == self.asked.first_line {
+            ImportLine::MoreItems(key, items) => {
+                if self.last.is_none() && self.lines_read + 1 == self.params.first_line {
                     // The lines before it came with another request.
-                    let (key, result) = (key.clone(), Some(LineResult::Stored));
-                    self.last = Some(Last { key, expiry: Expiry::ForEver, result });
+                    let (key, result) = (key.clone(), Some(ImportLineOutcome::Stored));
+                    self.last = Some(OpenImportCollection { key, expiry: ImportExpiry::Never, result });
                 }
                 let last = self.last.clone().filter(|last| last.key == key);
-                let last =
-                    last.ok_or_else(|| bad("the previous line has a different key".into()))?;
-                Ok(LineAction::More(last, items))
+                let last = last.ok_or_else(|| bad_line_error("the previous line has a different key".into()))?;
+                Ok(ImportAction::MoreItems(last, items))
             }
-            ParsedLine::Cursor | ParsedLine::Blank => Ok(LineAction::Nothing),
+            ImportLine::Cursor | ImportLine::Blank => Ok(ImportAction::Nothing),
         }
     }
 
-    /// Stores the keys of a window.
-    async fn write(&mut self, window: Window) -> Result<(), Box<Problem>> {
-        let deadline = Instant::now() + self.asked.timeout;
-        let (node, if_absent) = (self.node, self.asked.if_absent);
+    async fn write_window(&mut self, window: ImportWindow) -> Result<(), Box<Problem>> {
+        let deadline = Instant::now() + self.params.timeout;
+        let (node, if_absent) = (self.node, self.params.if_absent);
         let writes = window.puts.into_values().map(|latest| async move {
-            let result = Box::pin(store(node, &latest, if_absent, deadline)).await;
+            let result = Box::pin(store_key(node, &latest, if_absent, deadline)).await;
             (latest, result)
         });
         let mut writes: FuturesUnordered<_> = writes.collect();
-        let mut failed: BTreeMap<u64, StoreError> = BTreeMap::new();
+        let mut failed: BTreeMap<u64, ImportStoreError> = BTreeMap::new();
         let mut last_done = 0;
         while let Some((latest, result)) = writes.next().await {
-            let Latest { put, first_line, last_line, others, more, .. } = latest;
+            let ImportKeyWrite { put, first_line, last_line, others, more, .. } = latest;
             match result {
                 Ok(result) => {
                     if let Some(last) = self.last.as_mut().filter(|last| last.key == put.key) {
@@ -295,9 +281,9 @@ impl Import<'_> {
                     }
                     // A continued key was counted with its first line.
                     let own = (!more).then_some(result);
-                    others.into_iter().chain(own).for_each(|result| self.count(result));
+                    others.into_iter().chain(own).for_each(|result| self.count_outcome(result));
                     // The others changed nothing.
-                    if result == LineResult::Stored {
+                    if result == ImportLineOutcome::Stored {
                         last_done = last_done.max(last_line);
                     }
                 }
@@ -305,36 +291,30 @@ impl Import<'_> {
             }
         }
         if failed.is_empty() {
-            self.done.lines = window.upto;
+            self.done.lines = window.last_line;
             return Ok(());
         }
-        Err(self.unwritten(&failed, last_done, window.upto))
+        Err(self.window_error(&failed, last_done, window.last_line))
     }
 
-    fn count(&mut self, result: LineResult) {
+    fn count_outcome(&mut self, result: ImportLineOutcome) {
         match result {
-            LineResult::Stored => self.done.stored += 1,
-            LineResult::Kept => self.done.kept += 1,
-            LineResult::Expired => self.done.expired += 1,
+            ImportLineOutcome::Stored => self.done.stored += 1,
+            ImportLineOutcome::Kept => self.done.kept += 1,
+            ImportLineOutcome::Expired => self.done.expired += 1,
         }
     }
 
     /// Builds the error for a failed window: the first line that may be missing, and the state of
     /// later ones.
-    fn unwritten(
-        &mut self,
-        failed: &BTreeMap<u64, StoreError>,
-        last_done: u64,
-        upto: u64,
-    ) -> Box<Problem> {
-        let (first, StoreError { problem, .. }) =
-            failed.first_key_value().expect("something failed");
+    fn window_error(&mut self, failed: &BTreeMap<u64, ImportStoreError>, last_done: u64, upto: u64) -> Box<Problem> {
+        let (first, ImportStoreError { problem, .. }) = failed.first_key_value().expect("something failed");
         self.done.lines = first - 1;
         let problem = Problem::clone(problem);
-        let is_unknown = |it: &StoreError| it.in_part || it.problem.outcome == Outcome::Unknown;
+        let is_unknown = |it: &ImportStoreError| it.is_partial || it.problem.outcome == Outcome::Unknown;
         let unknown = failed.values().any(is_unknown);
         if !unknown && last_done < *first {
-            return self.stopped_by(problem);
+            return self.error_with_progress(problem);
         }
         let detail = format!(
             "line {first}: {}; all lines before it are imported, some of {first} to {upto} may be, \
@@ -350,15 +330,14 @@ impl Import<'_> {
         Box::new(Problem { leader: problem.leader, ..*unknown })
     }
 
-    fn stopped_by(&self, problem: Problem) -> Box<Problem> {
-        stopped(problem, &self.done)
+    fn error_with_progress(&self, problem: Problem) -> Box<Problem> {
+        add_import_progress(problem, &self.done)
     }
 
-    /// Reports that the node is about to stop.
-    fn stopping(&self) -> Box<Problem> {
+    fn shutdown_error(&self) -> Box<Problem> {
         let node = self.node.status().member.map_or_else(NodeId::default, |(_, node)| node);
-        let error = RequestError::NotApplied(Refusal::Stopping { node });
-        self.stopped_by(*request_error(&error, RequestKind::Write, &self.node.status()))
+        let error = RequestError::NotApplied(RequestRefusal::Stopping { node });
+        self.error_with_progress(*request_error_to_problem(&error, ReadOrWrite::Write, &self.node.status()))
     }
 }
 
@@ -366,11 +345,10 @@ impl Import<'_> {
 ///
 /// After a partial import the status must not invite an automatic retry, which would overwrite
 /// concurrent writes to these keys.
-fn stopped(problem: Problem, done: &ImportAnswer) -> Box<Problem> {
+fn add_import_progress(problem: Problem, done: &ImportAnswer) -> Box<Problem> {
     let line = done.lines + 1;
     let detail = problem.detail.trim_start_matches(": ");
-    let detail =
-        format!("line {line}: {detail}; all lines before it are imported, and none from it on");
+    let detail = format!("line {line}: {detail}; all lines before it are imported, and none from it on");
     let is_for_good = problem.retry == Retry::Never && (400..500).contains(&problem.status);
     if done.stored == 0 || (is_for_good && problem.status != 408) {
         return Box::new(Problem { detail, ..problem });
@@ -380,32 +358,35 @@ fn stopped(problem: Problem, done: &ImportAnswer) -> Box<Problem> {
     Box::new(Problem { outcome: problem.outcome, leader: problem.leader, ..*stopped })
 }
 
-impl Window {
+impl ImportWindow {
     /// Adds a put. Of several lines for one key, keeps the one that would win if they ran in order.
-    fn put(&mut self, put: Put, line: u64, if_absent: bool, now_ms: u64) {
-        let expiry = |put: &Put| put.expiry.ttl(now_ms).is_ok();
+    fn add_record(&mut self, put: ImportRecord, line: u64, if_absent: bool, now_ms: u64) {
+        let expiry = |put: &ImportRecord| put.expiry.remaining_ttl(now_ms).is_ok();
         let Some(latest) = self.puts.get_mut(&put.key) else {
-            self.puts.insert(put.key.clone(), Latest::new(put, line));
+            self.puts.insert(put.key.clone(), ImportKeyWrite::new(put, line));
             return;
         };
         latest.last_line = line;
         latest.open = false;
         let result = match (expiry(&latest.put), expiry(&put)) {
-            (_, false) => LineResult::Expired,
-            (true, true) if if_absent => LineResult::Kept,
+            (_, false) => ImportLineOutcome::Expired,
+            (true, true) if if_absent => ImportLineOutcome::Kept,
             (lived, true) => {
                 (latest.put, latest.open) = (put, true);
-                if lived { LineResult::Stored } else { LineResult::Expired }
+                if lived { ImportLineOutcome::Stored } else { ImportLineOutcome::Expired }
             }
         };
         latest.others.push(result);
     }
 
     /// Takes more items of the collection of the line before.
-    fn more(&mut self, last: Last, items: Items, line: u64) {
+    fn add_more_items(&mut self, last: OpenImportCollection, items: ImportItems, line: u64) {
         match self.puts.get_mut(&last.key) {
-            Some(Latest {
-                put: Put { holds: Content::Items(all), .. }, last_line, open, ..
+            Some(ImportKeyWrite {
+                put: ImportRecord { content: ImportContent::Items(all), .. },
+                last_line,
+                open,
+                ..
             }) => {
                 *last_line = line;
                 if *open {
@@ -413,53 +394,52 @@ impl Window {
                 }
             }
             // The earlier items were written with the previous window, or skipped.
-            Some(_) | None if last.result == Some(LineResult::Stored) => {
-                let Last { key, expiry, result: _ } = last;
-                let put = Put { key: key.clone(), holds: Content::Items(vec![items]), expiry };
-                self.puts.insert(key, Latest { more: true, ..Latest::new(put, line) });
+            Some(_) | None if last.result == Some(ImportLineOutcome::Stored) => {
+                let OpenImportCollection { key, expiry, result: _ } = last;
+                let put = ImportRecord { key: key.clone(), content: ImportContent::Items(vec![items]), expiry };
+                self.puts.insert(key, ImportKeyWrite { more: true, ..ImportKeyWrite::new(put, line) });
             }
             Some(_) | None => {}
         }
     }
 }
 
-impl Latest {
-    fn new(put: Put, line: u64) -> Self {
+impl ImportKeyWrite {
+    fn new(put: ImportRecord, line: u64) -> Self {
         let others = Vec::new();
         Self { put, first_line: line, last_line: line, others, more: false, open: true }
     }
 }
 
-/// Stores one key.
-async fn store(
+async fn store_key(
     node: &Node,
-    latest: &Latest,
+    latest: &ImportKeyWrite,
     if_absent: bool,
     deadline: Instant,
-) -> Result<LineResult, StoreError> {
-    let Latest { put: Put { key, holds, expiry }, more, .. } = latest;
-    let value = match holds {
-        Content::Value(value) => value,
-        Content::Items(items) => {
-            let place = Destination { key, more: *more, if_absent, expiry: *expiry };
-            return lines::store(node, place, items, deadline).await;
+) -> Result<ImportLineOutcome, ImportStoreError> {
+    let ImportKeyWrite { put: ImportRecord { key, content, expiry }, more, .. } = latest;
+    let value = match content {
+        ImportContent::Value(value) => value,
+        ImportContent::Items(items) => {
+            let place = ImportDestination { key, appends: *more, if_absent, expiry: *expiry };
+            return lines::store_collection(node, place, items, deadline).await;
         }
     };
     loop {
         // Checked on each attempt: a key that expired meanwhile must not come back.
-        let Ok(ttl) = expiry.ttl(node.wall_ms()) else { return Ok(LineResult::Expired) };
+        let Ok(ttl) = expiry.remaining_ttl(node.wall_ms()) else { return Ok(ImportLineOutcome::Expired) };
         let (key, value) = (key.clone(), value.clone());
         let put = KeyCommand::Put { key, value, ttl };
         let put = WriteRequest::single(put, if_absent.then_some(Predicate::Absent));
         let error = match node.write(put, deadline).await {
             Ok(written) => {
                 let kept = matches!(written.body, WriteResult::ConditionFailed { .. });
-                return Ok(if kept { LineResult::Kept } else { LineResult::Stored });
+                return Ok(if kept { ImportLineOutcome::Kept } else { ImportLineOutcome::Stored });
             }
             Err(error) => error,
         };
         if !back_off(&error, deadline).await {
-            return Err(StoreError::by(&error, node, false));
+            return Err(ImportStoreError::from_request_error(&error, node, false));
         }
     }
 }
@@ -471,25 +451,23 @@ mod tests {
     use futures_util::stream;
     use steadfast_codec::types::{TtlMs, Value};
 
-    use super::lines::{Expiry, parse as parse_line};
+    use super::lines::{ImportExpiry, parse_line};
     use tokio::time::sleep;
 
     use super::*;
 
     #[test]
-    fn items_that_their_key_refuses_stop_the_import() {
+    fn items_rejected_by_their_key_stop_the_import() {
         crate::resp::tests::with_node(1, async |node| {
             let phase = tokio::sync::watch::Sender::default();
             let send = async |target: &str, line: &'static str| {
-                let request =
-                    Request::post(target).header("content-type", NDJSON).body(line.into());
-                let draining = Draining::new(phase.subscribe(), None);
-                Box::pin(import(&node, draining, Semaphore::new(1).into(), request.unwrap())).await
+                let request = Request::post(target).header("content-type", NDJSON).body(line.into());
+                let draining = DrainSignal::new(phase.subscribe(), None);
+                Box::pin(run_import(&node, draining, Semaphore::new(1).into(), request.unwrap())).await
             };
             send("/v1/import", r#"{"key": "a", "value": "text"}"#).await.unwrap();
             let more = r#"{"key": "a", "type": "set", "items": ["2"], "more": true}"#;
-            let Stopped { problem, lines } =
-                send("/v1/import?first_line=2", more).await.unwrap_err();
+            let ImportFailure { problem, lines } = send("/v1/import?first_line=2", more).await.unwrap_err();
             assert!(lines == 1 && problem.detail.contains("WRONGTYPE"), "{problem:?}");
             let more = r#"{"key": "gone", "type": "set", "items": ["2"], "more": true}"#;
             send("/v1/import?first_line=2", more).await.unwrap();
@@ -498,103 +476,90 @@ mod tests {
         });
     }
 
-    fn put(text: &str) -> Put {
+    fn parse_record(text: &str) -> ImportRecord {
         let typed = parse_line(text.as_bytes()).expect("a good line");
-        let ParsedLine::Put(put) = typed else { panic!("{typed:?} is no key") };
+        let ImportLine::Put(put) = typed else { panic!("{typed:?} is no key") };
         put
     }
 
-    fn value(put: &Put) -> &[u8] {
-        let Content::Value(value) = &put.holds else { panic!("{put:?} is no value") };
+    fn record_value(put: &ImportRecord) -> &[u8] {
+        let ImportContent::Value(value) = &put.content else { panic!("{put:?} is no value") };
         value.as_bytes()
     }
 
     #[track_caller]
-    fn refused_line(text: &str, code: &str, words: &str) {
+    fn assert_line_refused(text: &str, code: &str, words: &str) {
         let problem = parse_line(text.as_bytes()).expect_err("a broken line");
         assert_eq!(problem.code, code, "{text}: {}", problem.detail);
         assert!(problem.detail.contains(words), "{text}: {}", problem.detail);
     }
 
     #[test]
-    fn a_line_is_one_key_or_one_mark() {
-        let text = put(r#"{"key": "a", "value": "1"}"#);
-        assert_eq!((text.key.as_bytes(), value(&text)), (&b"a"[..], &b"1"[..]));
-        assert_eq!(text.expiry, Expiry::ForEver);
-        let bytes = put(r#"{"key64": "_w", "value64": "AAE", "ttl_ms": 5, "expires_at_ms": 900}"#);
-        assert_eq!((bytes.key.as_bytes(), value(&bytes)), (&b"\xff"[..], &b"\0\x01"[..]));
-        assert_eq!(bytes.expiry, Expiry::Until(900), "the deadline counts");
-        let left = put(r#"{"key": "a", "value": "", "ttl_ms": 5}"#);
-        assert_eq!(left.expiry, Expiry::For(TtlMs(5)));
-        assert!(matches!(parse_line(br#"{"cursor": "1.A"}"#), Ok(ParsedLine::Cursor)));
-        assert!(matches!(
-            parse_line(br#"{"end": {"keys": 3}}"#),
-            Ok(ParsedLine::End(End { keys: 3 }))
-        ));
-        assert!(matches!(parse_line(b" \r"), Ok(ParsedLine::Blank)));
-        let marked = put("\u{feff}{\"key\": \"a\", \"value\": \"1\"}\r");
+    fn an_import_line_is_one_key_or_one_control_record() {
+        let text = parse_record(r#"{"key": "a", "value": "1"}"#);
+        assert_eq!((text.key.as_bytes(), record_value(&text)), (&b"a"[..], &b"1"[..]));
+        assert_eq!(text.expiry, ImportExpiry::Never);
+        let bytes = parse_record(r#"{"key64": "_w", "value64": "AAE", "ttl_ms": 5, "expires_at_ms": 900}"#);
+        assert_eq!((bytes.key.as_bytes(), record_value(&bytes)), (&b"\xff"[..], &b"\0\x01"[..]));
+        assert_eq!(bytes.expiry, ImportExpiry::At(900), "the deadline counts");
+        let left = parse_record(r#"{"key": "a", "value": "", "ttl_ms": 5}"#);
+        assert_eq!(left.expiry, ImportExpiry::After(TtlMs(5)));
+        assert!(matches!(parse_line(br#"{"cursor": "1.A"}"#), Ok(ImportLine::Cursor)));
+        assert!(matches!(parse_line(br#"{"end": {"keys": 3}}"#), Ok(ImportLine::End(End { keys: 3 }))));
+        assert!(matches!(parse_line(b" \r"), Ok(ImportLine::Blank)));
+        let marked = parse_record("\u{feff}{\"key\": \"a\", \"value\": \"1\"}\r");
         assert_eq!(marked, text, "it was saved with a byte order mark");
         let manifest = br#"{"export": {"format": 1, "of": "a later version"}}"#;
-        assert!(matches!(parse_line(manifest), Ok(ParsedLine::Manifest(_))));
+        assert!(matches!(parse_line(manifest), Ok(ImportLine::Manifest(_))));
 
-        let hash = put(r#"{"key": "a", "type": "hash", "items": ["f", 1]}"#);
-        assert!(matches!(hash.holds, Content::Items(items) if items.len() == 1));
-        let more =
-            parse_line(br#"{"key": "a", "type": "zset", "items": ["f", "1.5"], "more": true}"#);
-        assert!(matches!(more, Ok(ParsedLine::More(_, _))));
+        let hash = parse_record(r#"{"key": "a", "type": "hash", "items": ["f", 1]}"#);
+        assert!(matches!(hash.content, ImportContent::Items(items) if items.len() == 1));
+        let more = parse_line(br#"{"key": "a", "type": "zset", "items": ["f", "1.5"], "more": true}"#);
+        assert!(matches!(more, Ok(ImportLine::MoreItems(_, _))));
 
-        refused_line(r#"{"key": "a", "type": "heap", "items": ["a"]}"#, "bad-line", "must be hash");
-        refused_line(r#"{"key": "a", "type": "hash", "items": ["a"]}"#, "bad-line", "incomplete");
-        refused_line(r#"{"key": "a", "type": "list", "items": []}"#, "bad-line", "empty");
-        refused_line(
-            r#"{"key": "a", "type": "zset", "items": ["a", "b"]}"#,
-            "bad-line",
-            "not a valid score",
-        );
-        refused_line(r#"{"key": "a", "type": "set", "value": "a"}"#, "bad-line", "either a value");
+        assert_line_refused(r#"{"key": "a", "type": "heap", "items": ["a"]}"#, "bad-line", "must be hash");
+        assert_line_refused(r#"{"key": "a", "type": "hash", "items": ["a"]}"#, "bad-line", "incomplete");
+        assert_line_refused(r#"{"key": "a", "type": "list", "items": []}"#, "bad-line", "empty");
+        assert_line_refused(r#"{"key": "a", "type": "zset", "items": ["a", "b"]}"#, "bad-line", "not a valid score");
+        assert_line_refused(r#"{"key": "a", "type": "set", "value": "a"}"#, "bad-line", "either a value");
         let half = "v".repeat(1 << 20);
         let long = format!(r#"{{"key": "a", "type": "hash", "items": ["{half}", "{half}"]}}"#);
-        refused_line(&long, "bad-line", "bytes in all");
-        refused_line(r#"{"key": "a", "type": "stream", "items": ["a"]}"#, "bad-line", "not part");
-        refused_line("[]", "bad-line", "not a JSON object");
-        refused_line(r#"{"key": "a", "valu"#, "bad-line", "EOF");
-        refused_line(r#"{"key": "a", "value": "1", "ttl": "5s"}"#, "bad-line", "ttl");
-        refused_line(r#"{"key": "a", "value": "1", "ttl_ms": 0}"#, "bad-line", "ttl_ms");
-        refused_line(
-            r#"{"key": "a", "value": "1", "end": {"keys": 1}}"#,
-            "bad-line",
-            "conflicting fields",
-        );
-        refused_line(r#"{"key": "a"}"#, "bad-value", "value is missing");
-        refused_line(r#"{"value": "a"}"#, "bad-key", "key is missing");
-        refused_line(r#"{"key": "", "value": "a"}"#, "bad-key", "empty");
-        refused_line(r#"{"key64": "+", "value": "a"}"#, "bad-key", "base64url");
+        assert_line_refused(&long, "bad-line", "bytes in all");
+        assert_line_refused(r#"{"key": "a", "type": "stream", "items": ["a"]}"#, "bad-line", "not part");
+        assert_line_refused("[]", "bad-line", "not a JSON object");
+        assert_line_refused(r#"{"key": "a", "valu"#, "bad-line", "EOF");
+        assert_line_refused(r#"{"key": "a", "value": "1", "ttl": "5s"}"#, "bad-line", "ttl");
+        assert_line_refused(r#"{"key": "a", "value": "1", "ttl_ms": 0}"#, "bad-line", "ttl_ms");
+        assert_line_refused(r#"{"key": "a", "value": "1", "end": {"keys": 1}}"#, "bad-line", "conflicting fields");
+        assert_line_refused(r#"{"key": "a"}"#, "bad-value", "value is missing");
+        assert_line_refused(r#"{"value": "a"}"#, "bad-key", "key is missing");
+        assert_line_refused(r#"{"key": "", "value": "a"}"#, "bad-key", "empty");
+        assert_line_refused(r#"{"key64": "+", "value": "a"}"#, "bad-key", "base64url");
         let long = format!(r#"{{"key": "{}", "value": ""}}"#, "k".repeat(1_025));
-        refused_line(&long, "bad-key", "1025 bytes");
+        assert_line_refused(&long, "bad-key", "1025 bytes");
         let large = format!(r#"{{"key": "k", "value": "{}"}}"#, "v".repeat((1 << 20) + 1));
-        refused_line(&large, "too-large", "1048577 bytes");
+        assert_line_refused(&large, "too-large", "1048577 bytes");
     }
 
     #[test]
     fn expiry_is_kept_and_a_past_one_is_reported() {
-        assert_eq!(Expiry::Until(900).ttl(899), Ok(Some(TtlMs(1))));
-        assert_eq!(Expiry::Until(900).ttl(900), Err(()));
-        assert_eq!(Expiry::For(TtlMs(7)).ttl(900), Ok(Some(TtlMs(7))));
-        assert_eq!(Expiry::ForEver.ttl(900), Ok(None));
-        assert_eq!(Expiry::Until(u64::MAX).ttl(0), Ok(Some(TtlMs(limits::TTL_MS_MAX))));
+        assert_eq!(ImportExpiry::At(900).remaining_ttl(899), Ok(Some(TtlMs(1))));
+        assert_eq!(ImportExpiry::At(900).remaining_ttl(900), Err(()));
+        assert_eq!(ImportExpiry::After(TtlMs(7)).remaining_ttl(900), Ok(Some(TtlMs(7))));
+        assert_eq!(ImportExpiry::Never.remaining_ttl(900), Ok(None));
+        assert_eq!(ImportExpiry::At(u64::MAX).remaining_ttl(0), Ok(Some(TtlMs(limits::TTL_MS_MAX))));
     }
 
     #[test]
-    fn a_request_is_read_or_refused() {
+    fn import_parameters_are_parsed_or_refused() {
         let read = |target: &str, media: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert("content-type", media.parse().expect("a header"));
-            parse(&target.parse().expect("a target"), &headers)
+            parse_import_request(&target.parse().expect("a target"), &headers)
         };
-        let code = |read: Result<Parameters, Box<Problem>>| read.expect_err("bad input").code;
+        let code = |read: Result<ImportParams, Box<Problem>>| read.expect_err("bad input").code;
         let good = read("/v1/import?first_line=7&if_absent=true&timeout=5s", NDJSON);
-        let expected =
-            Parameters { first_line: 7, if_absent: true, timeout: Duration::from_secs(5) };
+        let expected = ImportParams { first_line: 7, if_absent: true, timeout: Duration::from_secs(5) };
         assert_eq!(good, Ok(expected));
         assert!(read("/v1/import", "Application/X-NDJSON; charset=utf-8").is_ok());
         assert_eq!(code(read("/v1/import", "application/json")), "not-ndjson");
@@ -607,138 +572,125 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn lines_are_reassembled_from_any_chunks() {
-        let chunks =
-            ["a", "b\n\nc", "d\ne"].map(|chunk| Ok::<_, std::io::Error>(Bytes::from(chunk)));
-        let mut lines =
-            Lines::new(Body::from_stream(stream::iter(chunks)), Semaphore::new(1).into());
+        let chunks = ["a", "b\n\nc", "d\ne"].map(|chunk| Ok::<_, std::io::Error>(Bytes::from(chunk)));
+        let mut lines = ImportLineReader::new(Body::from_stream(stream::iter(chunks)), Semaphore::new(1).into());
         let deadline = Instant::now() + Duration::from_secs(1);
         for expected in ["ab", "", "cd", "e"] {
-            let line = lines.next(deadline).await.expect("no error").expect("a line");
+            let line = lines.next_line(deadline).await.expect("no error").expect("a line");
             assert_eq!(line, expected);
         }
-        assert_eq!(lines.next(deadline).await.expect("no error"), None);
+        assert_eq!(lines.next_line(deadline).await.expect("no error"), None);
 
         let broken = [Ok(Bytes::from("a\nb")), Err(std::io::Error::other("gone"))];
-        let mut lines =
-            Lines::new(Body::from_stream(stream::iter(broken)), Semaphore::new(1).into());
-        assert_eq!(lines.next(deadline).await.expect("it came whole"), Some(Bytes::from("a")));
-        assert_eq!(
-            lines.next(deadline).await.expect_err("its end is missing").code,
-            "body-incomplete"
-        );
+        let mut lines = ImportLineReader::new(Body::from_stream(stream::iter(broken)), Semaphore::new(1).into());
+        assert_eq!(lines.next_line(deadline).await.expect("it came whole"), Some(Bytes::from("a")));
+        assert_eq!(lines.next_line(deadline).await.expect_err("its end is missing").code, "body-incomplete");
 
         let silent = stream::pending::<Result<Bytes, std::io::Error>>();
-        let late =
-            Lines::new(Body::from_stream(silent), Semaphore::new(1).into()).next(deadline).await;
+        let late = ImportLineReader::new(Body::from_stream(silent), Semaphore::new(1).into()).next_line(deadline).await;
         assert_eq!(late.expect_err("nothing comes").status, 408);
 
-        let endless =
-            stream::repeat_with(|| Ok::<_, std::io::Error>(Bytes::from(vec![b'x'; 1 << 20])));
-        let mut lines = Lines::new(Body::from_stream(endless), Semaphore::new(1).into());
-        assert_eq!(lines.next(deadline).await.expect_err("it never ends").code, "too-large");
+        let endless = stream::repeat_with(|| Ok::<_, std::io::Error>(Bytes::from(vec![b'x'; 1 << 20])));
+        let mut lines = ImportLineReader::new(Body::from_stream(endless), Semaphore::new(1).into());
+        assert_eq!(lines.next_line(deadline).await.expect_err("it never ends").code, "too-large");
     }
 
     #[tokio::test(start_paused = true)]
     async fn imports_take_turns_without_timing_out() {
         let windows = Arc::new(Semaphore::new(1));
         let [mut first, mut second] =
-            [(); 2].map(|()| Lines::new("line\n".repeat(1_000).into(), Arc::clone(&windows)));
+            [(); 2].map(|()| ImportLineReader::new("line\n".repeat(1_000).into(), Arc::clone(&windows)));
         let (began, second_s) = (Instant::now(), Duration::from_secs(1));
-        assert!(first.next(began + second_s).await.expect("it is free").is_some());
-        let waiting = async { (second.next(began + second_s).await, began.elapsed().as_secs()) };
+        assert!(first.next_line(began + second_s).await.expect("it is free").is_some());
+        let waiting = async { (second.next_line(began + second_s).await, began.elapsed().as_secs()) };
         let (waited, ()) = tokio::join!(waiting, async {
             sleep(9 * second_s).await;
-            first.release();
+            first.release_permit();
         });
         assert_eq!(waited, (Ok(Some("line".into())), 9));
     }
 
     #[test]
     fn import_writes_one_line_per_key_and_counts_all() {
-        let put = |value: &str, expiry: Expiry| {
+        let put = |value: &str, expiry: ImportExpiry| {
             let value = Value::try_from(Bytes::from(value.to_owned())).expect("short");
-            let (key, holds) = (Key::try_from(Bytes::from("a")), Content::Value(value));
-            Put { key: key.expect("short"), holds, expiry }
+            let (key, content) = (Key::try_from(Bytes::from("a")), ImportContent::Value(value));
+            ImportRecord { key: key.expect("short"), content, expiry }
         };
-        let gone = Expiry::Until(900);
-        let take = |if_absent, puts: Vec<Put>| {
-            let mut window = Window::default();
+        let gone = ImportExpiry::At(900);
+        let take = |if_absent, puts: Vec<ImportRecord>| {
+            let mut window = ImportWindow::default();
             for (put, line) in puts.into_iter().zip(5..) {
-                window.put(put, line, if_absent, 1_000);
+                window.add_record(put, line, if_absent, 1_000);
             }
             let latest = window.puts.into_values().next().expect("one key");
-            let value = String::from_utf8(value(&latest.put).to_vec()).expect("text");
+            let value = String::from_utf8(record_value(&latest.put).to_vec()).expect("text");
             (value, latest.first_line, latest.last_line, latest.others)
         };
-        let one = || vec![put("1", Expiry::ForEver), put("2", Expiry::ForEver), put("3", gone)];
+        let one = || vec![put("1", ImportExpiry::Never), put("2", ImportExpiry::Never), put("3", gone)];
         let last = take(false, one());
         assert_eq!(
             last,
-            ("2".into(), 5, 7, vec![LineResult::Stored, LineResult::Expired]),
+            ("2".into(), 5, 7, vec![ImportLineOutcome::Stored, ImportLineOutcome::Expired]),
             "the last that lives"
         );
         let first = take(true, one());
         assert_eq!(
             first,
-            ("1".into(), 5, 7, vec![LineResult::Kept, LineResult::Expired]),
+            ("1".into(), 5, 7, vec![ImportLineOutcome::Kept, ImportLineOutcome::Expired]),
             "the first that lives"
         );
-        let late = take(true, vec![put("1", gone), put("2", Expiry::ForEver)]);
-        assert_eq!(late, ("2".into(), 5, 6, vec![LineResult::Expired]));
+        let late = take(true, vec![put("1", gone), put("2", ImportExpiry::Never)]);
+        assert_eq!(late, ("2".into(), 5, 6, vec![ImportLineOutcome::Expired]));
     }
 
     #[test]
-    fn an_import_that_stored_something_is_not_to_be_sent_again() {
+    fn a_partial_import_is_not_marked_retryable() {
         let done = |stored| ImportAnswer { lines: 9, stored, ..ImportAnswer::default() };
         let busy = || *ErrorCode::NoLeader.with_detail("shard 2 has none");
-        let stopped = |stored| stopped(busy(), &done(stored));
+        let stopped = |stored| add_import_progress(busy(), &done(stored));
         let (none, some) = (stopped(0), stopped(1));
         assert_eq!((none.status, &*none.code, none.retry), (503, "no-leader", Retry::Safe));
         assert_eq!((some.status, &*some.code, some.retry), (409, "import-stopped", Retry::Never));
         assert!(some.detail.starts_with("line 10: shard 2 has none; all lines before"), "{some:?}");
         let late = *ErrorCode::BodyTimeout.with_detail("it did not come");
-        assert_eq!(
-            super::stopped(late, &done(1)).status,
-            409,
-            "programs try again after a 408, too"
-        );
-        let broken = super::stopped(*bad("it is no JSON".to_owned()), &done(1));
+        assert_eq!(add_import_progress(late, &done(1)).status, 409, "programs try again after a 408, too");
+        let broken = add_import_progress(*bad_line_error("it is no JSON".to_owned()), &done(1));
         assert_eq!((broken.status, &*broken.code), (400, "bad-line"));
     }
 
     /// A collection of several lines is one key, also where a window ends among them.
     #[test]
     fn items_of_several_lines_form_one_collection() {
-        let ParsedLine::Put(first) =
-            parse_line(br#"{"key": "a", "type": "set", "items": ["1"]}"#).expect("it is read")
+        let ImportLine::Put(first) = parse_line(br#"{"key": "a", "type": "set", "items": ["1"]}"#).expect("it is read")
         else {
             panic!("it is a key")
         };
         let more = || {
             let line = br#"{"key": "a", "type": "set", "items": ["2"], "more": true}"#;
-            let Ok(ParsedLine::More(key, items)) = parse_line(line) else { panic!("it is more") };
+            let Ok(ImportLine::MoreItems(key, items)) = parse_line(line) else { panic!("it is more") };
             (key, items)
         };
-        let last = |result| Last { key: more().0, expiry: Expiry::ForEver, result };
-        let items = |window: &Window| {
+        let last = |result| OpenImportCollection { key: more().0, expiry: ImportExpiry::Never, result };
+        let items = |window: &ImportWindow| {
             let latest = window.puts.values().next()?;
-            let Content::Items(items) = &latest.put.holds else { panic!("these are items") };
+            let ImportContent::Items(items) = &latest.put.content else { panic!("these are items") };
             Some((items.len(), latest.more, latest.last_line))
         };
-        let mut window = Window::default();
-        window.put(first.clone(), 5, false, 1_000);
-        window.more(last(None), more().1, 6);
+        let mut window = ImportWindow::default();
+        window.add_record(first.clone(), 5, false, 1_000);
+        window.add_more_items(last(None), more().1, 6);
         assert_eq!(items(&window), Some((2, false, 6)));
         // Of a key that was there, and is to stay, nothing is added to the first.
-        window.put(first, 7, true, 1_000);
-        window.more(last(None), more().1, 8);
+        window.add_record(first, 7, true, 1_000);
+        window.add_more_items(last(None), more().1, 8);
         assert_eq!(items(&window), Some((2, false, 8)));
 
-        let mut next = Window::default();
-        next.more(last(Some(LineResult::Kept)), more().1, 6);
+        let mut next = ImportWindow::default();
+        next.add_more_items(last(Some(ImportLineOutcome::Kept)), more().1, 6);
         assert_eq!(items(&next), None, "it stays as it was");
-        next.more(last(Some(LineResult::Stored)), more().1, 7);
-        next.more(last(Some(LineResult::Stored)), more().1, 8);
+        next.add_more_items(last(Some(ImportLineOutcome::Stored)), more().1, 7);
+        next.add_more_items(last(Some(ImportLineOutcome::Stored)), more().1, 8);
         assert_eq!(items(&next), Some((2, true, 8)));
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use steadfast_rdb::{
-    CollectionKind, Delivery, RdbItem, RdbScore, StreamCounters, StreamId, malformed,
+    CollectionKind, RdbItem, RdbPendingEntry, RdbScore, RdbStreamId, StreamCounters, malformed_collection_error,
 };
 
 use super::key::RedisValue;
@@ -15,9 +15,9 @@ use crate::api::bulk::Line;
 use crate::api::command::Word;
 use crate::api::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
-/// Memory limit for one collection, and the overhead counted per word.
+/// Memory limit for one collection, and the overhead counted per element.
 pub(super) const COLLECTION_BYTES_MAX: u64 = 2 << 30;
-const WORD_OVERHEAD_BYTES: u64 = 64;
+const ELEMENT_OVERHEAD_BYTES: u64 = 64;
 /// Maximum bytes of a field and its value together, so that their line fits even if every byte is escaped.
 const PAIR_BYTES_MAX: usize = VALUE_BYTES_MAX + (64 << 10);
 /// A line takes no more items once it counts for this much.
@@ -26,30 +26,30 @@ const LINE_BYTES_MAX: u64 = 256 << 10;
 const EXPIRY_MS_MAX: u64 = (1 << 46) - 1;
 
 /// The first byte of a stream's record.
-const HEAD: u8 = 0;
-const GROUP: u8 = 1;
-const CONSUMER: u8 = 2;
-const PENDING: u8 = 3;
-const ENTRY: u8 = 5;
+const RECORD_HEADER: u8 = 0;
+const RECORD_GROUP: u8 = 1;
+const RECORD_CONSUMER: u8 = 2;
+const RECORD_PENDING: u8 = 3;
+const RECORD_ENTRY: u8 = 5;
 
 #[derive(Default)]
-pub(super) struct CollectionLines {
+pub(super) struct RdbCollectionConverter {
     type_name: &'static str,
     lines: Vec<Line>,
     /// The size of all lines, and the size at which a new line starts.
     bytes: u64,
     line_end: u64,
     /// Why it cannot be imported. The rest is still read, to find the next key.
-    unfit: Option<String>,
+    skip_reason: Option<String>,
     counters: Option<StreamCounters>,
     /// Groups and consumers are numbered together: the last number, and that of the last group.
     serial: u64,
     group: u64,
     /// That group's pending entries that no consumer has claimed yet.
-    unowned: BTreeMap<StreamId, Delivery>,
+    unclaimed_pending: BTreeMap<RdbStreamId, RdbPendingEntry>,
 }
 
-impl CollectionLines {
+impl RdbCollectionConverter {
     pub(super) fn new(kind: CollectionKind) -> Self {
         let type_name = match kind {
             CollectionKind::List => "list",
@@ -63,31 +63,28 @@ impl CollectionLines {
 
     pub(super) fn add(&mut self, item: RdbItem) -> io::Result<()> {
         match item {
-            RdbItem::Element(element) => self.push(&[element], 0),
-            RdbItem::Field { name, value, expires_at_ms } => {
-                self.push(&[name, value], expires_at_ms)
-            }
-            RdbItem::Member { name, score } => self.push(&[name, score_text(score)?], 0),
-            RdbItem::StreamEntry { id, fields } => self.push_record(ENTRY, &id, &fields, &[]),
+            RdbItem::Element(element) => self.push_item(&[element], 0),
+            RdbItem::Field { name, value, expires_at_ms } => self.push_item(&[name, value], expires_at_ms),
+            RdbItem::Member { name, score } => self.push_item(&[name, format_score(score)?], 0),
+            RdbItem::StreamEntry { id, fields } => self.push_record(RECORD_ENTRY, &id, &fields, &[]),
             RdbItem::Counters(counters) => self.counters = Some(counters),
             RdbItem::Group { name, last_id: [ms, sequence], entries_read, pending } => {
-                self.group = self.number(&name);
-                self.unowned =
-                    pending.into_iter().map(|delivery| (delivery.id, delivery)).collect();
+                self.group = self.allocate_serial(&name);
+                self.unclaimed_pending = pending.into_iter().map(|delivery| (delivery.id, delivery)).collect();
                 // All ones means unknown in both formats.
                 let numbers = [self.group, ms, sequence, entries_read.unwrap_or(u64::MAX)];
-                self.push_record(GROUP, &[], &[name], &numbers);
+                self.push_record(RECORD_GROUP, &[], &[name], &numbers);
             }
             RdbItem::Consumer { name, seen_at_ms } => {
-                let consumer = self.number(&name);
-                self.push_record(CONSUMER, &[self.group], &[name], &[consumer, seen_at_ms]);
+                let consumer = self.allocate_serial(&name);
+                self.push_record(RECORD_CONSUMER, &[self.group], &[name], &[consumer, seen_at_ms]);
             }
             RdbItem::ConsumerPending(id) => {
-                let delivery = self.unowned.remove(&id).ok_or_else(malformed)?;
+                let delivery = self.unclaimed_pending.remove(&id).ok_or_else(malformed_collection_error)?;
                 let numbers = [self.serial, delivery.delivered_at_ms, delivery.count];
-                self.push_record(PENDING, &[self.group, id[0], id[1]], &[], &numbers);
+                self.push_record(RECORD_PENDING, &[self.group, id[0], id[1]], &[], &numbers);
             }
-            RdbItem::Oversized => self.refuse_item(),
+            RdbItem::Oversized => self.mark_item_oversized(),
         }
         Ok(())
     }
@@ -96,16 +93,16 @@ impl CollectionLines {
         if let Some(counters) = self.counters {
             let totals = [counters.entries_added, self.serial];
             let head = [counters.last_generated_id, counters.max_deleted_id, totals];
-            self.push_record(HEAD, head.as_flattened(), &[], &[]);
+            self.push_record(RECORD_HEADER, head.as_flattened(), &[], &[]);
         }
-        self.unfit.map_or(RedisValue::Collection(self.lines), RedisValue::Unfit)
+        self.skip_reason.map_or(RedisValue::Collection(self.lines), RedisValue::Unimportable)
     }
 
     /// Returns the number for a new group or consumer.
-    fn number(&mut self, name: &[u8]) -> u64 {
+    fn allocate_serial(&mut self, name: &[u8]) -> u64 {
         if KEY_BYTES_MAX < name.len() {
             let why = format!("with a group or consumer name of more than {KEY_BYTES_MAX} bytes");
-            self.unfit = Some(why);
+            self.skip_reason = Some(why);
         }
         self.serial += 1;
         self.serial
@@ -123,18 +120,18 @@ impl CollectionLines {
             record.extend_from_slice(string);
         }
         record.extend(after.iter().flat_map(|number| number.to_be_bytes()));
-        self.push(&[record], 0);
+        self.push_item(&[record], 0);
     }
 
-    /// Adds an item of one or two words, which expires at `expiry_ms` unless that is 0.
-    fn push(&mut self, words: &[Vec<u8>], expiry_ms: u64) {
-        let bytes = words.iter().map(Vec::len).sum::<usize>();
-        if PAIR_BYTES_MAX < bytes || words.iter().any(|word| VALUE_BYTES_MAX < word.len()) {
-            self.refuse_item();
+    /// Adds an item of one or two strings, which expires at `expiry_ms` unless that is 0.
+    fn push_item(&mut self, args: &[Vec<u8>], expiry_ms: u64) {
+        let bytes = args.iter().map(Vec::len).sum::<usize>();
+        if PAIR_BYTES_MAX < bytes || args.iter().any(|arg| VALUE_BYTES_MAX < arg.len()) {
+            self.mark_item_oversized();
         } else if COLLECTION_BYTES_MAX < self.bytes {
-            self.unfit.get_or_insert_with(too_large);
+            self.skip_reason.get_or_insert_with(too_large_reason);
         }
-        if self.unfit.is_some() {
+        if self.skip_reason.is_some() {
             return;
         }
         if self.line_end <= self.bytes {
@@ -142,32 +139,31 @@ impl CollectionLines {
             self.lines.push(Line { kind, more, ..Line::default() });
             self.line_end = self.bytes + LINE_BYTES_MAX;
         }
-        self.bytes += bytes as u64 + WORD_OVERHEAD_BYTES * words.len() as u64;
+        self.bytes += bytes as u64 + ELEMENT_OVERHEAD_BYTES * args.len() as u64;
         let line = self.lines.last_mut().expect("the first item began one");
         let items = line.items.get_or_insert_default();
         if expiry_ms != 0 || line.fields_expire_at_ms.is_some() {
             let expiries = line.fields_expire_at_ms.get_or_insert_with(|| vec![0; items.len() / 2]);
             expiries.push(expiry_ms.min(EXPIRY_MS_MAX));
         }
-        items.extend(words.iter().map(|word| Word::of(word)));
+        items.extend(args.iter().map(|arg| Word::of(arg)));
     }
 
-    fn refuse_item(&mut self) {
-        self.unfit = Some(format!("with an item of more than {VALUE_BYTES_MAX} bytes"));
+    fn mark_item_oversized(&mut self) {
+        self.skip_reason = Some(format!("with an item of more than {VALUE_BYTES_MAX} bytes"));
     }
 }
 
-/// Reports that a collection is past [`COLLECTION_BYTES_MAX`].
-pub(super) fn too_large() -> String {
+pub(super) fn too_large_reason() -> String {
     format!("of more than {} GiB", COLLECTION_BYTES_MAX >> 30)
 }
 
-fn score_text(score: RdbScore) -> io::Result<Vec<u8>> {
+fn format_score(score: RdbScore) -> io::Result<Vec<u8>> {
     let text = match score {
         // The shortest text that reads back as the same number.
         RdbScore::Binary(score) => format!("{score:?}").into_bytes(),
         RdbScore::Text(text) => text,
     };
     let score = str::from_utf8(&text).ok().and_then(|text| text.parse::<f64>().ok());
-    if score.is_some_and(|score| !score.is_nan()) { Ok(text) } else { Err(malformed()) }
+    if score.is_some_and(|score| !score.is_nan()) { Ok(text) } else { Err(malformed_collection_error()) }
 }

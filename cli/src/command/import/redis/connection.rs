@@ -12,80 +12,74 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 use reqwest::Url;
-use steadfast_rdb::BoundedString;
+use steadfast_rdb::LengthLimitedString;
 
 use crate::api::VALUE_BYTES_MAX;
-use crate::command::error::CommandError;
+use crate::command::error::CliError;
 
 /// How much of a string is read: all of it, if a cluster takes it.
-pub(super) const TEXT_BYTES_MAX: u64 = VALUE_BYTES_MAX as u64;
-/// The port of a server that names none.
-const PORT: u16 = 6379;
+pub(super) const STRING_BYTES_MAX: u64 = VALUE_BYTES_MAX as u64;
+const DEFAULT_PORT: u16 = 6379;
 /// How long each of a server's addresses may take to accept.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a server may be silent when it is to answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest line of an answer. Strings are no lines.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest line of a reply, bulk strings aside.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
-/// Where a server is, and how to log in.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Address {
+pub(super) struct RedisServerAddress {
     /// Its display name, without credentials.
     pub(super) name: String,
-    place: Place,
+    socket: RedisSocketAddress,
     pub(super) user: String,
     pub(super) password: Option<String>,
-    /// The database, if one is named.
     pub(super) database: Option<u64>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Place {
-    Port(String),
-    Socket(PathBuf),
+enum RedisSocketAddress {
+    Tcp(String),
+    Unix(PathBuf),
 }
 
-impl Address {
-    pub(super) fn parse(typed: &str) -> Result<Self, CommandError> {
+impl RedisServerAddress {
+    pub(super) fn parse(typed: &str) -> Result<Self, CliError> {
         let url = if typed.contains("://") { typed.into() } else { format!("redis://{typed}") };
         let url = Url::parse(&url).ok().filter(|url| url.fragment().is_none());
         match &url {
             Some(url) if matches!(url.scheme(), "rediss" | "redis+tls" | "valkeys") => {
                 let what = "importing from Redis over TLS is not supported".to_owned();
-                let advice =
-                    "redis-cli --tls -h HOST --rdb dump.rdb, then steadfast import dump.rdb";
-                Err(CommandError::usage(what, advice))
+                let advice = "redis-cli --tls -h HOST --rdb dump.rdb, then steadfast import dump.rdb";
+                Err(CliError::usage(what, advice))
             }
-            Some(url) => Self::of(url).ok_or_else(unreadable),
-            None => Err(unreadable()),
+            Some(url) => Self::from_url(url).ok_or_else(invalid_url_error),
+            None => Err(invalid_url_error()),
         }
     }
 
-    fn of(url: &Url) -> Option<Self> {
+    fn from_url(url: &Url) -> Option<Self> {
         let decoded = |text| percent_decode_str(text).decode_utf8().ok().map(String::from);
         let mut database = None;
         for (name, value) in url.query_pairs() {
             database = Some(value.parse().ok().filter(|_| name == "db")?);
         }
-        let at_database = |database: Option<u64>, sign: &str| {
-            database.map(|number| format!("{sign}{number}")).unwrap_or_default()
-        };
-        let (place, name) = match url.scheme() {
+        let at_database =
+            |database: Option<u64>, sign: &str| database.map(|number| format!("{sign}{number}")).unwrap_or_default();
+        let (socket, name) = match url.scheme() {
             "redis" | "valkey" => {
                 let host = url.host_str().filter(|host| !host.is_empty())?;
-                let at = format!("{host}:{}", url.port().unwrap_or(PORT));
+                let at = format!("{host}:{}", url.port().unwrap_or(DEFAULT_PORT));
                 match url.path().trim_matches('/') {
                     "" => {}
                     number => database = Some(number.parse().ok()?),
                 }
                 let name = format!("redis://{at}{}", at_database(database, "/"));
-                (Place::Port(at), name)
+                (RedisSocketAddress::Tcp(at), name)
             }
             "unix" => {
                 let path = decoded(url.path()).filter(|path| 1 < path.len())?;
                 let name = format!("unix://{path}{}", at_database(database, "?db="));
-                (Place::Socket(path.into()), name)
+                (RedisSocketAddress::Unix(path.into()), name)
             }
             _ => return None,
         };
@@ -93,44 +87,44 @@ impl Address {
             Some(password) => Some(decoded(password)?),
             None => None,
         };
-        Some(Self { name, place, user: decoded(url.username())?, password, database })
+        Some(Self { name, socket, user: decoded(url.username())?, password, database })
     }
 }
 
-fn unreadable() -> CommandError {
+fn invalid_url_error() -> CliError {
     // What was typed may hold a password.
     let what = "--from is not a Redis URL".to_owned();
     let advice = "--from redis://HOST:PORT, redis://USER:PASSWORD@HOST:PORT/DATABASE or unix:///PATH; write / and \
                   @ in a password as %2F and %40, or put it into REDISCLI_AUTH";
-    CommandError::usage(what, advice)
+    CliError::usage(what, advice)
 }
 
-pub(super) struct Connection {
+pub(super) struct RedisSourceConnection {
     socket: BufReader<File>,
 }
 
-/// An answer, or a part of one.
+/// A reply, or the header of an array.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Answer {
-    Text(BoundedString),
+pub(super) enum RedisReplyPart {
+    String(LengthLimitedString),
     Integer(i64),
     /// An array of this many replies follows.
-    List(u64),
-    Nothing,
-    Refused(String),
+    Array(u64),
+    Nil,
+    Error(String),
 }
 
-impl Connection {
-    pub(super) fn open(address: &Address) -> io::Result<Self> {
-        let timeout = Some(ANSWER_TIMEOUT);
-        let socket: OwnedFd = match &address.place {
-            Place::Socket(path) => {
+impl RedisSourceConnection {
+    pub(super) fn open(address: &RedisServerAddress) -> io::Result<Self> {
+        let timeout = Some(REPLY_TIMEOUT);
+        let socket: OwnedFd = match &address.socket {
+            RedisSocketAddress::Unix(path) => {
                 let stream = UnixStream::connect(path)?;
                 stream.set_read_timeout(timeout)?;
                 stream.set_write_timeout(timeout)?;
                 stream.into()
             }
-            Place::Port(at) => {
+            RedisSocketAddress::Tcp(at) => {
                 let mut stream = Err(io::Error::other("its host name does not resolve"));
                 for at in at.to_socket_addrs()? {
                     stream = TcpStream::connect_timeout(&at, CONNECT_TIMEOUT);
@@ -145,76 +139,75 @@ impl Connection {
                 stream.into()
             }
         };
-        Ok(Self::over(socket))
+        Ok(Self::from_socket(socket))
     }
 
-    pub(super) fn over(socket: OwnedFd) -> Self {
+    pub(super) fn from_socket(socket: OwnedFd) -> Self {
         // A file reads and writes either kind of socket.
         Self { socket: BufReader::with_capacity(1 << 16, socket.into()) }
     }
 
     pub(super) fn send(&mut self, commands: &[u8]) -> io::Result<()> {
-        self.socket.get_mut().write_all(commands).map_err(late)
+        self.socket.get_mut().write_all(commands).map_err(map_timeout_error)
     }
 
-    /// Returns the next answer, or the next part of one.
-    pub(super) fn answer(&mut self) -> io::Result<Answer> {
-        self.answer_within(TEXT_BYTES_MAX)
+    /// Returns the next reply, or the next part of one.
+    pub(super) fn read_reply(&mut self) -> io::Result<RedisReplyPart> {
+        self.read_reply_limited(STRING_BYTES_MAX)
     }
 
     /// The same, keeping up to `bytes_max` of a string.
-    pub(super) fn answer_within(&mut self, bytes_max: u64) -> io::Result<Answer> {
+    pub(super) fn read_reply_limited(&mut self, bytes_max: u64) -> io::Result<RedisReplyPart> {
         let mut line = Vec::new();
-        self.socket.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line).map_err(late)?;
+        self.socket.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line).map_err(map_timeout_error)?;
         if line.is_empty() {
             return Err(io::Error::other("it closed the connection"));
         }
-        let text = String::from_utf8_lossy(line.strip_suffix(b"\r\n").ok_or_else(strange)?);
-        let (kind, rest) = text.split_at_checked(1).ok_or_else(strange)?;
+        let text = String::from_utf8_lossy(line.strip_suffix(b"\r\n").ok_or_else(protocol_error)?);
+        let (kind, rest) = text.split_at_checked(1).ok_or_else(protocol_error)?;
         Ok(match kind {
-            "+" => Answer::Text(Vec::from(rest).into()),
-            "-" => Answer::Refused(rest.to_owned()),
-            ":" => Answer::Integer(rest.parse().map_err(|_no_number| strange())?),
-            "$" | "*" if rest == "-1" => Answer::Nothing,
-            "$" => {
-                Answer::Text(self.text(rest.parse().map_err(|_no_number| strange())?, bytes_max)?)
-            }
-            "*" => Answer::List(rest.parse().map_err(|_no_number| strange())?),
-            _ => return Err(strange()),
+            "+" => RedisReplyPart::String(Vec::from(rest).into()),
+            "-" => RedisReplyPart::Error(rest.to_owned()),
+            ":" => RedisReplyPart::Integer(rest.parse().map_err(|_no_number| protocol_error())?),
+            "$" | "*" if rest == "-1" => RedisReplyPart::Nil,
+            "$" => RedisReplyPart::String(
+                self.read_bulk_string(rest.parse().map_err(|_no_number| protocol_error())?, bytes_max)?,
+            ),
+            "*" => RedisReplyPart::Array(rest.parse().map_err(|_no_number| protocol_error())?),
+            _ => return Err(protocol_error()),
         })
     }
 
     /// Reads a string of this length, keeping only the first `bytes_max` bytes.
-    fn text(&mut self, len: u64, bytes_max: u64) -> io::Result<BoundedString> {
+    fn read_bulk_string(&mut self, len: u64, bytes_max: u64) -> io::Result<LengthLimitedString> {
         let mut head = Vec::new();
-        self.socket.by_ref().take(len.min(bytes_max)).read_to_end(&mut head).map_err(late)?;
+        self.socket.by_ref().take(len.min(bytes_max)).read_to_end(&mut head).map_err(map_timeout_error)?;
         let rest = (len - head.len() as u64).saturating_add(2);
         let passed = io::copy(&mut self.socket.by_ref().take(rest), &mut io::sink());
-        if passed.map_err(late)? < rest {
+        if passed.map_err(map_timeout_error)? < rest {
             return Err(io::Error::other("it closed the connection"));
         }
-        Ok(BoundedString { head, len })
+        Ok(LengthLimitedString { head, len })
     }
 }
 
-/// Appends a command to others.
-pub(super) fn push(commands: &mut Vec<u8>, words: &[&[u8]]) {
-    commands.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-    for word in words {
-        commands.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        commands.extend_from_slice(word);
+pub(super) fn encode_command(commands: &mut Vec<u8>, args: &[&[u8]]) {
+    commands.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
+    for arg in args {
+        commands.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
+        commands.extend_from_slice(arg);
         commands.extend_from_slice(b"\r\n");
     }
 }
 
-fn strange() -> io::Error {
+fn protocol_error() -> io::Error {
     io::Error::other("it is not a Redis server")
 }
 
 /// Turns a would-block error into a timeout.
-fn late(error: io::Error) -> io::Error {
+fn map_timeout_error(error: io::Error) -> io::Error {
     if error.kind() == ErrorKind::WouldBlock {
-        return io::Error::other(format!("it did not respond for {} s", ANSWER_TIMEOUT.as_secs()));
+        return io::Error::other(format!("it did not respond for {} s", REPLY_TIMEOUT.as_secs()));
     }
     error
 }
@@ -224,9 +217,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_read_as_other_programs_write_them() {
+    fn redis_urls_parse_in_common_forms() {
         let read = |typed: &str| {
-            let Address { name, user, password, database, .. } = Address::parse(typed).ok()?;
+            let RedisServerAddress { name, user, password, database, .. } = RedisServerAddress::parse(typed).ok()?;
             Some((name, user, password, database))
         };
         let of = |name: &str, user: &str, password: Option<&str>, database| {
@@ -238,20 +231,12 @@ mod tests {
         assert_eq!(read(all), of("redis://10.0.0.5:6379/3", "me", Some("p/w@"), Some(3)));
         assert_eq!(read("valkey://:p@a?db=0"), of("redis://a:6379/0", "", Some("p"), Some(0)));
         assert_eq!(read("unix:///run/r%20s?db=2"), of("unix:///run/r s?db=2", "", None, Some(2)));
-        for bad in [
-            "",
-            "http://a",
-            "redis://",
-            "redis://a/x",
-            "redis://a?x=1",
-            "redis://:s#t@a",
-            "unix://",
-        ] {
-            let why = Address::parse(bad).expect_err(bad).to_text();
+        for bad in ["", "http://a", "redis://", "redis://a/x", "redis://a?x=1", "redis://:s#t@a", "unix://"] {
+            let why = RedisServerAddress::parse(bad).expect_err(bad).to_text();
             assert!(why.contains("redis://HOST:PORT"), "{bad}: {why}");
             assert!(!why.contains("s#t"), "{why}");
         }
-        let tls = Address::parse("rediss://:secret@a").expect_err("no TLS").to_text();
+        let tls = RedisServerAddress::parse("rediss://:secret@a").expect_err("no TLS").to_text();
         assert!(tls.contains("--rdb dump.rdb") && !tls.contains("secret"), "{tls}");
     }
 }

@@ -1,6 +1,6 @@
 //! A key of Redis, and the import lines that it becomes.
 
-use steadfast_rdb::BoundedString;
+use steadfast_rdb::LengthLimitedString;
 
 use crate::api::bulk::Line;
 use crate::api::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -8,18 +8,18 @@ use crate::output::skipped::SkippedKeys;
 
 #[derive(Debug)]
 pub(super) struct RedisKey {
-    pub(super) name: BoundedString,
+    pub(super) name: LengthLimitedString,
     pub(super) value: RedisValue,
     pub(super) expiry: RedisExpiry,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RedisValue {
-    String(BoundedString),
+    String(LengthLimitedString),
     /// Its lines, still without their key.
     Collection(Vec<Line>),
     /// It cannot be imported. The reason follows "left out keys".
-    Unfit(String),
+    Unimportable(String),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,23 +31,19 @@ pub(super) enum RedisExpiry {
 
 impl RedisValue {
     pub(super) fn unsupported_type(name: &str) -> Self {
-        Self::Unfit(format!("of type {name}"))
+        Self::Unimportable(format!("of type {name}"))
     }
 }
 
 impl RedisKey {
     /// Returns the import lines, or counts the key as skipped.
     pub(super) fn into_lines(self, skipped: &mut SkippedKeys) -> Option<Vec<Line>> {
-        let lines = lines(&self.name, self.value, self.expiry);
+        let lines = build_import_lines(&self.name, self.value, self.expiry);
         lines.map_err(|why| skipped.add(&why, &self.name.head)).ok()
     }
 }
 
-fn lines(
-    name: &BoundedString,
-    value: RedisValue,
-    expiry: RedisExpiry,
-) -> Result<Vec<Line>, String> {
+fn build_import_lines(name: &LengthLimitedString, value: RedisValue, expiry: RedisExpiry) -> Result<Vec<Line>, String> {
     if name.len == 0 {
         return Err("whose name is empty".to_owned());
     }
@@ -64,7 +60,7 @@ fn lines(
             let named = |line| Line { key: key.clone(), key64: key64.clone(), ..line };
             lines.into_iter().map(named).collect()
         }
-        RedisValue::Unfit(why) => return Err(why),
+        RedisValue::Unimportable(why) => return Err(why),
     };
     let first = lines.first_mut().ok_or("without items")?;
     match expiry {

@@ -8,157 +8,154 @@ use std::io;
 
 use indicatif::ProgressBar;
 use serde::{Deserialize, Serialize};
-use steadfast_rdb::BoundedString;
+use steadfast_rdb::LengthLimitedString;
 
-use super::collection::{COLLECTION_BYTES_MAX, too_large};
-use super::connection::{Address, Answer, Connection, TEXT_BYTES_MAX, push};
+use super::collection::{COLLECTION_BYTES_MAX, too_large_reason};
+use super::connection::{RedisReplyPart, RedisServerAddress, RedisSourceConnection, STRING_BYTES_MAX, encode_command};
 use super::key::{RedisExpiry, RedisKey, RedisValue};
-use super::rdb::dumped_collection;
+use super::rdb::decode_dumped_collection;
 use crate::api::KEY_BYTES_MAX;
 use crate::api::bulk::Line;
-use crate::command::error::CommandError;
+use crate::command::error::CliError;
 use crate::output::skipped::SkippedKeys;
 
-/// What redis-cli takes a password from.
+/// The variable that redis-cli reads a password from.
 const PASSWORD_ENV: &str = "REDISCLI_AUTH";
 /// Longest time to live that a cluster takes: a hundred years.
 const TTL_MS_MAX: u64 = 100 * 365 * 24 * 3_600_000;
-/// The `SCAN` count: small enough not to block the server.
-const PAGE_KEYS: &[u8] = b"1000";
-/// Bytes of values past which no more are asked for at a time.
+/// Small enough not to block the server.
+const SCAN_COUNT: &[u8] = b"1000";
+/// Bytes of values after which a fetch requests no more.
 const VALUES_BYTES_MAX: u64 = 4 << 20;
-/// What a value counts for if the server does not tell its size.
-const UNKNOWN_BYTES: u64 = 1 << 20;
+/// The assumed size of a value if the server does not report it.
+const UNKNOWN_SIZE_BYTES: u64 = 1 << 20;
 
-/// How a value is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fetch {
+enum ValueFetchMethod {
     /// A string, by `GETRANGE`.
-    Range,
+    GetRange,
     /// A collection, by `DUMP`.
     Dump,
 }
 
-pub(crate) struct Server {
+pub(crate) struct RedisServerScanner {
     pub(crate) name: String,
-    connection: Connection,
+    connection: RedisSourceConnection,
     /// The server's run id: scan order changes with a restart.
-    run: String,
-    /// Keys of the database, about.
-    pub(crate) keys: u64,
-    /// Whether it is one of a cluster, and so has but a part of the keys.
-    pub(crate) is_of_many: bool,
+    run_id: String,
+    pub(crate) estimated_keys: u64,
+    /// Whether it is a cluster node, and so has only some of the keys.
+    pub(crate) is_cluster_node: bool,
     /// The command for a key's expiry time, or its TTL on older servers.
-    life: &'static [u8],
+    expiry_command: &'static [u8],
     bar: ProgressBar,
     /// Where the next page begins; nothing after the last one.
     cursor: Option<String>,
     /// Keys of the page that are not read yet, with the sizes of their values.
-    measured: VecDeque<(Vec<u8>, Fetch, u64)>,
+    unread_keys: VecDeque<(Vec<u8>, ValueFetchMethod, u64)>,
     /// Keys of the page that are read.
     entries: VecDeque<RedisKey>,
-    left: SkippedKeys,
+    skipped: SkippedKeys,
     /// Pages not fully imported yet: the last line before each, and its position.
-    pages: VecDeque<(u64, Place)>,
+    pages: VecDeque<(u64, RedisScanPosition)>,
 }
 
 /// A scan position from which an import can resume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Place {
+pub(crate) struct RedisScanPosition {
     run: String,
     cursor: String,
     /// What was left out before it.
     left: SkippedKeys,
 }
 
-impl Place {
+impl RedisScanPosition {
     /// Whether both positions belong to the same scan order.
-    pub(crate) fn is_of(&self, other: &Self) -> bool {
+    pub(crate) fn is_same_scan(&self, other: &Self) -> bool {
         !self.run.is_empty() && self.run == other.run
     }
 }
 
-impl Server {
-    pub(crate) fn connect(typed: &str) -> Result<Self, CommandError> {
-        let address = Address::parse(typed)?;
-        let failed = |error| failed(&address.name, &error);
-        let mut connection = Connection::open(&address).map_err(failed)?;
+impl RedisServerScanner {
+    pub(crate) fn connect(typed: &str) -> Result<Self, CliError> {
+        let address = RedisServerAddress::parse(typed)?;
+        let failed = |error| server_io_error(&address.name, &error);
+        let mut connection = RedisSourceConnection::open(&address).map_err(failed)?;
         log_in(&mut connection, &address)?;
         let mut questions = Vec::new();
-        push(&mut questions, &[b"INFO"]);
-        push(&mut questions, &[b"PEXPIRETIME", b"steadfast"]);
+        encode_command(&mut questions, &[b"INFO"]);
+        encode_command(&mut questions, &[b"PEXPIRETIME", b"steadfast"]);
         connection.send(&questions).map_err(failed)?;
-        let info = connection.answer().map_err(failed)?;
+        let info = connection.read_reply().map_err(failed)?;
         // It need not tell.
-        let info = if let Answer::Text(info) = info { info.head } else { Vec::new() };
+        let info = if let RedisReplyPart::String(info) = info { info.head } else { Vec::new() };
         let info = String::from_utf8_lossy(&info);
-        let tells_when = matches!(connection.answer().map_err(failed)?, Answer::Integer(_));
+        let tells_when = matches!(connection.read_reply().map_err(failed)?, RedisReplyPart::Integer(_));
         let told = |name: &str| info.lines().find_map(|line| line.strip_prefix(name));
         let mut server = Self {
             name: address.name.clone(),
             connection,
-            run: told("run_id:").unwrap_or_default().to_owned(),
-            keys: 0,
-            is_of_many: told("cluster_enabled:") == Some("1"),
-            life: if tells_when { b"PEXPIRETIME" } else { b"PTTL" },
+            run_id: told("run_id:").unwrap_or_default().to_owned(),
+            estimated_keys: 0,
+            is_cluster_node: told("cluster_enabled:") == Some("1"),
+            expiry_command: if tells_when { b"PEXPIRETIME" } else { b"PTTL" },
             bar: ProgressBar::hidden(),
             cursor: Some("0".to_owned()),
-            measured: VecDeque::new(),
+            unread_keys: VecDeque::new(),
             entries: VecDeque::new(),
-            left: SkippedKeys::default(),
+            skipped: SkippedKeys::default(),
             pages: VecDeque::new(),
         };
-        for (database, keys) in info.lines().filter_map(keys_of_database) {
+        for (database, keys) in info.lines().filter_map(parse_keyspace_info_line) {
             if database == address.database.unwrap_or(0) {
-                server.keys = keys;
+                server.estimated_keys = keys;
             } else if address.database.is_none() {
-                server.left.add_unnamed(&format!("of database {database}"), keys);
+                server.skipped.add_unnamed(&format!("of database {database}"), keys);
             }
         }
         Ok(server)
     }
 
-    /// Returns the position before the first key.
-    pub(crate) fn begin(&self) -> Place {
+    pub(crate) fn start_position(&self) -> RedisScanPosition {
         let cursor = self.cursor.clone().unwrap_or_default();
-        Place { run: self.run.clone(), cursor, left: self.left.clone() }
+        RedisScanPosition { run: self.run_id.clone(), cursor, left: self.skipped.clone() }
     }
 
     /// Resumes from a position, showing progress on `bar`.
-    pub(crate) fn go_on(&mut self, place: Place, bar: ProgressBar) {
+    pub(crate) fn resume_from(&mut self, place: RedisScanPosition, bar: ProgressBar) {
         self.cursor = Some(place.cursor);
-        self.left = place.left;
+        self.skipped = place.left;
         self.bar = bar;
     }
 
-    pub(crate) fn left(&self) -> &SkippedKeys {
-        &self.left
+    pub(crate) fn skipped_keys(&self) -> &SkippedKeys {
+        &self.skipped
     }
 
     /// Returns the position to resume from once everything up to this line is imported, and the
     /// last line before that position.
-    pub(crate) fn place(&mut self, lines: u64) -> Option<(u64, Place)> {
+    pub(crate) fn resume_position(&mut self, lines: u64) -> Option<(u64, RedisScanPosition)> {
         while self.pages.get(1).is_some_and(|(before, _)| *before <= lines) {
             self.pages.pop_front();
         }
         self.pages.front().cloned()
     }
 
-    /// Returns the lines of the next key that is taken, which come after `lines`.
-    pub(crate) fn next(&mut self, lines: u64) -> Result<Option<Vec<Line>>, CommandError> {
+    /// Returns the lines of the next key that is not skipped, which come after `lines`.
+    pub(crate) fn next_key_lines(&mut self, lines: u64) -> Result<Option<Vec<Line>>, CliError> {
         loop {
             if let Some(entry) = self.entries.pop_front() {
                 self.bar.inc(1);
-                if let Some(lines) = entry.into_lines(&mut self.left) {
+                if let Some(lines) = entry.into_lines(&mut self.skipped) {
                     return Ok(Some(lines));
                 }
-            } else if !self.measured.is_empty() {
-                self.read().map_err(|error| failed(&self.name, &error))?;
+            } else if !self.unread_keys.is_empty() {
+                self.fetch_next_values().map_err(|error| server_io_error(&self.name, &error))?;
             } else if let Some(cursor) = self.cursor.take() {
                 // Of pages between which there is no line the last one is enough.
                 self.pages.pop_back_if(|(before, _)| *before == lines);
-                let place = Place { run: self.run.clone(), cursor, left: self.left.clone() };
-                self.scan_page(&place.cursor).map_err(|error| failed(&self.name, &error))?;
+                let place = RedisScanPosition { run: self.run_id.clone(), cursor, left: self.skipped.clone() };
+                self.scan_page(&place.cursor).map_err(|error| server_io_error(&self.name, &error))?;
                 self.pages.push_back((lines, place));
             } else {
                 return Ok(None);
@@ -169,130 +166,131 @@ impl Server {
     /// Scans the next page, with the types and sizes of its values.
     fn scan_page(&mut self, cursor: &str) -> io::Result<()> {
         let mut scan = Vec::new();
-        push(&mut scan, &[b"SCAN", cursor.as_bytes(), b"COUNT", PAGE_KEYS]);
+        encode_command(&mut scan, &[b"SCAN", cursor.as_bytes(), b"COUNT", SCAN_COUNT]);
         self.connection.send(&scan)?;
-        let answer = self.connection.answer()?;
-        if let Answer::Refused(said) = answer {
+        let reply = self.connection.read_reply()?;
+        if let RedisReplyPart::Error(said) = reply {
             return Err(io::Error::other(format!("it refuses SCAN: {said}")));
         }
-        let (Answer::List(2), Answer::Text(next), Answer::List(count)) =
-            (answer, self.connection.answer()?, self.connection.answer()?)
+        let (RedisReplyPart::Array(2), RedisReplyPart::String(next), RedisReplyPart::Array(count)) =
+            (reply, self.connection.read_reply()?, self.connection.read_reply()?)
         else {
-            return Err(unexpected("SCAN"));
+            return Err(unexpected_reply_error("SCAN"));
         };
         let next = String::from_utf8(next.head).map_err(io::Error::other)?;
         self.cursor = Some(next).filter(|next| next != "0");
         let (mut keys, mut questions) = (Vec::new(), Vec::new());
         for _ in 0..count {
-            let Answer::Text(key) = self.connection.answer()? else {
-                return Err(unexpected("SCAN"));
+            let RedisReplyPart::String(key) = self.connection.read_reply()? else {
+                return Err(unexpected_reply_error("SCAN"));
             };
             if (KEY_BYTES_MAX as u64) < key.len {
                 // Its name alone rules it out.
-                self.entries.push_back(unread(key, RedisValue::Unfit(String::new())));
+                self.entries.push_back(skipped_key(key, RedisValue::Unimportable(String::new())));
                 continue;
             }
-            push(&mut questions, &[b"TYPE", &key.head]);
-            push(&mut questions, &[b"STRLEN", &key.head]);
-            push(&mut questions, &[b"MEMORY", b"USAGE", &key.head]);
+            encode_command(&mut questions, &[b"TYPE", &key.head]);
+            encode_command(&mut questions, &[b"STRLEN", &key.head]);
+            encode_command(&mut questions, &[b"MEMORY", b"USAGE", &key.head]);
             keys.push(key);
         }
         self.connection.send(&questions)?;
         for key in keys {
-            let kind = self.connection.answer()?;
-            let (len, memory) = (self.size()?, self.size()?);
-            let held = if let Answer::Text(kind) = kind {
+            let kind = self.connection.read_reply()?;
+            let (len, memory) = (self.read_size_reply()?, self.read_size_reply()?);
+            let held = if let RedisReplyPart::String(kind) = kind {
                 match &kind.head[..] {
                     b"none" => continue,
-                    b"string" if TEXT_BYTES_MAX < len => {
-                        RedisValue::String(BoundedString { head: Vec::new(), len })
+                    b"string" if STRING_BYTES_MAX < len => {
+                        RedisValue::String(LengthLimitedString { head: Vec::new(), len })
                     }
                     b"string" => {
-                        self.measured.push_back((key.head, Fetch::Range, len));
+                        self.unread_keys.push_back((key.head, ValueFetchMethod::GetRange, len));
                         continue;
                     }
                     b"hash" | b"list" | b"set" | b"zset" | b"stream" => {
                         if memory <= COLLECTION_BYTES_MAX {
-                            self.measured.push_back((key.head, Fetch::Dump, memory));
+                            self.unread_keys.push_back((key.head, ValueFetchMethod::Dump, memory));
                             continue;
                         }
-                        RedisValue::Unfit(too_large())
+                        RedisValue::Unimportable(too_large_reason())
                     }
                     other => RedisValue::unsupported_type(&String::from_utf8_lossy(other)),
                 }
-            } else if let Answer::Refused(said) = kind {
-                refused(&said)
+            } else if let RedisReplyPart::Error(said) = kind {
+                refused_value(&said)
             } else {
-                return Err(unexpected("TYPE"));
+                return Err(unexpected_reply_error("TYPE"));
             };
-            self.entries.push_back(unread(key, held));
+            self.entries.push_back(skipped_key(key, held));
         }
         Ok(())
     }
 
-    /// Takes an answer that should be a number of bytes.
-    fn size(&mut self) -> io::Result<u64> {
-        let Answer::Integer(bytes) = self.connection.answer()? else { return Ok(UNKNOWN_BYTES) };
+    fn read_size_reply(&mut self) -> io::Result<u64> {
+        let RedisReplyPart::Integer(bytes) = self.connection.read_reply()? else { return Ok(UNKNOWN_SIZE_BYTES) };
         Ok(bytes.unsigned_abs())
     }
 
-    /// Reads the next values, with the time they live.
-    fn read(&mut self) -> io::Result<()> {
+    /// Fetches the next values, with their expiry.
+    fn fetch_next_values(&mut self) -> io::Result<()> {
         let (mut keys, mut questions, mut bytes) = (Vec::new(), Vec::new(), 0);
         while bytes < VALUES_BYTES_MAX
-            && let Some((key, fetch, len)) = self.measured.pop_front()
+            && let Some((key, fetch, len)) = self.unread_keys.pop_front()
         {
             bytes += len;
-            push(&mut questions, &[b"MULTI"]);
+            encode_command(&mut questions, &[b"MULTI"]);
             // One byte over the limit, to notice if it has grown.
-            let last = TEXT_BYTES_MAX.to_string();
+            let last = STRING_BYTES_MAX.to_string();
             match fetch {
-                Fetch::Range => push(&mut questions, &[b"GETRANGE", &key, b"0", last.as_bytes()]),
-                Fetch::Dump => push(&mut questions, &[b"DUMP", &key]),
+                ValueFetchMethod::GetRange => {
+                    encode_command(&mut questions, &[b"GETRANGE", &key, b"0", last.as_bytes()])
+                }
+                ValueFetchMethod::Dump => encode_command(&mut questions, &[b"DUMP", &key]),
             }
-            push(&mut questions, &[self.life, &key]);
-            push(&mut questions, &[b"EXEC"]);
+            encode_command(&mut questions, &[self.expiry_command, &key]);
+            encode_command(&mut questions, &[b"EXEC"]);
             keys.push((key, fetch));
         }
         self.connection.send(&questions)?;
         for (key, fetch) in keys {
-            if let Some((value, expiry)) = self.value(fetch)? {
+            if let Some((value, expiry)) = self.read_value_replies(fetch)? {
                 self.entries.push_back(RedisKey { name: key.into(), value, expiry });
             }
         }
         Ok(())
     }
 
-    /// Takes the answers about one value. There is none if it is gone meanwhile.
-    fn value(&mut self, fetch: Fetch) -> io::Result<Option<(RedisValue, RedisExpiry)>> {
+    /// Returns `None` if the key has been removed meanwhile.
+    fn read_value_replies(&mut self, fetch: ValueFetchMethod) -> io::Result<Option<(RedisValue, RedisExpiry)>> {
         let mut why = None;
         for _ in 0..3 {
-            if let Answer::Refused(said) = self.connection.answer()? {
+            if let RedisReplyPart::Error(said) = self.connection.read_reply()? {
                 why = why.or(Some(said));
             }
         }
-        let answer = self.connection.answer()?;
-        if let Answer::Refused(said) = answer {
-            return Ok(Some((refused(&why.unwrap_or(said)), RedisExpiry::Never)));
+        let reply = self.connection.read_reply()?;
+        if let RedisReplyPart::Error(said) = reply {
+            return Ok(Some((refused_value(&why.unwrap_or(said)), RedisExpiry::Never)));
         }
-        let bytes_max = if fetch == Fetch::Dump { COLLECTION_BYTES_MAX } else { TEXT_BYTES_MAX };
-        let (Answer::List(2), value, Answer::Integer(ms)) =
-            (answer, self.connection.answer_within(bytes_max)?, self.connection.answer()?)
+        let bytes_max = if fetch == ValueFetchMethod::Dump { COLLECTION_BYTES_MAX } else { STRING_BYTES_MAX };
+        let (RedisReplyPart::Array(2), value, RedisReplyPart::Integer(ms)) =
+            (reply, self.connection.read_reply_limited(bytes_max)?, self.connection.read_reply()?)
         else {
-            return Err(unexpected("EXEC"));
+            return Err(unexpected_reply_error("EXEC"));
         };
         let held = match value {
-            Answer::Text(value) if fetch == Fetch::Range => RedisValue::String(value),
-            Answer::Text(payload) if payload.is_whole() => dumped_collection(&payload.head)?,
-            Answer::Text(_) => RedisValue::Unfit(too_large()),
-            Answer::Refused(said) => refused(&said),
-            Answer::Nothing => return Ok(None),
-            Answer::Integer(_) | Answer::List(_) => return Err(unexpected("EXEC")),
+            RedisReplyPart::String(value) if fetch == ValueFetchMethod::GetRange => RedisValue::String(value),
+            RedisReplyPart::String(payload) if payload.is_whole() => decode_dumped_collection(&payload.head)?,
+            RedisReplyPart::String(_) => RedisValue::Unimportable(too_large_reason()),
+            RedisReplyPart::Error(said) => refused_value(&said),
+            RedisReplyPart::Nil => return Ok(None),
+            RedisReplyPart::Integer(_) | RedisReplyPart::Array(_) => return Err(unexpected_reply_error("EXEC")),
         };
         let expiry = match u64::try_from(ms) {
             Err(_negative) if ms == -2 => return Ok(None),
             Err(_negative) => RedisExpiry::Never,
-            Ok(ms) if self.life == b"PTTL" => RedisExpiry::TtlMs(ms.clamp(1, TTL_MS_MAX)),
+            Ok(ms) if self.expiry_command == b"PTTL" => RedisExpiry::TtlMs(ms.clamp(1, TTL_MS_MAX)),
             Ok(ms) => RedisExpiry::UnixMs(ms),
         };
         Ok(Some((held, expiry)))
@@ -300,52 +298,50 @@ impl Server {
 }
 
 /// Authenticates and selects the database.
-fn log_in(connection: &mut Connection, address: &Address) -> Result<(), CommandError> {
+fn log_in(connection: &mut RedisSourceConnection, address: &RedisServerAddress) -> Result<(), CliError> {
     let password = address.password.clone().or_else(|| std::env::var(PASSWORD_ENV).ok());
     let mut steps: Vec<Vec<&[u8]>> = Vec::new();
     if let Some(password) = &password {
         let user = Some(address.user.as_bytes()).filter(|user| !user.is_empty());
-        steps.push(
-            [Some(&b"AUTH"[..]), user, Some(password.as_bytes())].into_iter().flatten().collect(),
-        );
+        steps.push([Some(&b"AUTH"[..]), user, Some(password.as_bytes())].into_iter().flatten().collect());
     }
     let database = address.database.unwrap_or(0).to_string();
     steps.push(vec![b"SELECT", database.as_bytes()]);
-    for words in steps {
+    for args in steps {
         let mut command = Vec::new();
-        push(&mut command, &words);
-        let answer = connection.send(&command).and_then(|()| connection.answer());
-        if let Answer::Refused(said) = answer.map_err(|error| failed(&address.name, &error))? {
+        encode_command(&mut command, &args);
+        let reply = connection.send(&command).and_then(|()| connection.read_reply());
+        if let RedisReplyPart::Error(said) = reply.map_err(|error| server_io_error(&address.name, &error))? {
             let advice = "--from redis://USER:PASSWORD@HOST:PORT/DATABASE, or set REDISCLI_AUTH";
             let what = format!("{} refuses this: {said}", address.name);
-            return Err(CommandError::usage(what, advice));
+            return Err(CliError::usage(what, advice));
         }
     }
     Ok(())
 }
 
 /// Reads a line such as `db3:keys=5,expires=0`.
-fn keys_of_database(line: &str) -> Option<(u64, u64)> {
+fn parse_keyspace_info_line(line: &str) -> Option<(u64, u64)> {
     let (database, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
     Some((database.parse().ok()?, rest.split(',').next()?.parse().ok()?))
 }
 
 /// Returns a key that will be left out, so that its expiry does not matter.
-fn unread(name: BoundedString, value: RedisValue) -> RedisKey {
+fn skipped_key(name: LengthLimitedString, value: RedisValue) -> RedisKey {
     RedisKey { name, value, expiry: RedisExpiry::Never }
 }
 
 /// The reason for a key that the server refused. Only the error's prefix is kept, so keys group together.
-fn refused(said: &str) -> RedisValue {
+fn refused_value(said: &str) -> RedisValue {
     let code = said.split(' ').next().unwrap_or_default();
-    RedisValue::Unfit(format!("that the server does not return ({code})"))
+    RedisValue::Unimportable(format!("that the server does not return ({code})"))
 }
 
-fn unexpected(command: &str) -> io::Error {
+fn unexpected_reply_error(command: &str) -> io::Error {
     io::Error::other(format!("unexpected reply to {command}"))
 }
 
-fn failed(name: &str, error: &io::Error) -> CommandError {
+fn server_io_error(name: &str, error: &io::Error) -> CliError {
     let what = format!("{name}: {error}");
-    CommandError::usage(what, "check that redis-cli can reach it from here")
+    CliError::usage(what, "check that redis-cli can reach it from here")
 }

@@ -4,34 +4,33 @@ use std::thread::{self, JoinHandle};
 
 use indicatif::ProgressBar;
 
-use super::connection::{Answer, Connection};
-use super::rdb::{RdbSource, dumped_collection};
-use super::server::{Place, Server};
+use super::connection::{RedisReplyPart, RedisSourceConnection};
+use super::rdb::{RdbImportSource, decode_dumped_collection};
+use super::server::{RedisScanPosition, RedisServerScanner};
 use crate::api::bulk::Line;
-use crate::command::import::source::Source;
+use crate::command::import::source::ImportSource;
 
 /// Of Redis 7: see `fixtures/make`.
 const SMALL: &[u8] = include_bytes!("fixtures/small.rdb");
 const LARGE: &[u8] = include_bytes!("fixtures/large.rdb");
 
-/// What a file came to.
-struct Read {
+struct RdbReadResult {
     /// The lines, sorted.
     lines: Vec<String>,
     left: String,
     broken: Option<String>,
 }
 
-fn read(file: &[u8]) -> Read {
-    let mut dump = RdbSource::new(Box::new(Cursor::new(file.to_vec()))).expect("it has a head");
+fn read_rdb_file(file: &[u8]) -> RdbReadResult {
+    let mut dump = RdbImportSource::new(Box::new(Cursor::new(file.to_vec()))).expect("it has a head");
     let mut lines: Vec<_> =
-        std::iter::from_fn(|| dump.next()).flatten().map(|line| text(&line)).collect();
+        std::iter::from_fn(|| dump.next_key_lines()).flatten().map(|line| line_to_text(&line)).collect();
     lines.sort();
-    assert!(dump.next().is_none(), "an end is an end");
-    Read { lines, left: dump.left.remarks().unwrap_or_default(), broken: dump.broken }
+    assert!(dump.next_key_lines().is_none(), "an end is an end");
+    RdbReadResult { lines, left: dump.skipped.stderr_message().unwrap_or_default(), broken: dump.error }
 }
 
-fn text(line: &Line) -> String {
+fn line_to_text(line: &Line) -> String {
     serde_json::to_string(line).expect("strings and numbers")
 }
 
@@ -48,28 +47,23 @@ fn rdb_values_are_read_in_all_encodings() {
         ("packed", "abcabcabd".repeat(200)),
         ("runs", "x".repeat(1_000)),
     ];
-    let strings =
-        strings.map(|(key, value)| format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}"));
+    let strings = strings.map(|(key, value)| format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}"));
     for (file, big) in [(SMALL, true), (LARGE, false)] {
         assert!(steadfast_rdb::is_rdb(&file[..10]));
-        let Read { mut lines, left, broken } = read(file);
+        let RdbReadResult { mut lines, left, broken } = read_rdb_file(file);
         assert_eq!(broken, None);
         lines.retain(|line| !line.contains("\"items\""));
-        let past =
-            lines.iter().position(|line| line.contains("\"past\"")).expect("it is in the file");
+        let past = lines.iter().position(|line| line.contains("\"past\"")).expect("it is in the file");
         let past: Line = serde_json::from_str(&lines.remove(past)).expect("a line");
         assert!(past.expires_at_ms.is_some_and(|ms| (1 << 40..2 << 40).contains(&ms)), "{past:?}");
         let mut expected = strings.to_vec();
         expected.push("{\"key\":\"binary\",\"value64\":\"_wANCg\"}".to_owned());
-        expected.push(
-            "{\"key\":\"until\",\"value\":\"2100\",\"expires_at_ms\":4102444800000}".to_owned(),
-        );
+        expected.push("{\"key\":\"until\",\"value\":\"2100\",\"expires_at_ms\":4102444800000}".to_owned());
         expected.sort();
         assert_eq!(lines, expected);
         let mut left: Vec<_> = left.lines().collect();
         left.sort_unstable();
-        let long =
-            format!("left out 1 key whose name has more than 1024 bytes: {}...", "k".repeat(64));
+        let long = format!("left out 1 key whose name has more than 1024 bytes: {}...", "k".repeat(64));
         let mut expected = vec!["left out 1 key of database 3: elsewhere", &long];
         if big {
             expected.push("left out 1 key whose value has more than 1048576 bytes: big");
@@ -80,7 +74,7 @@ fn rdb_values_are_read_in_all_encodings() {
 }
 
 /// Returns a file with this content and no checksum.
-fn file(head: &str, content: &[&[u8]]) -> Vec<u8> {
+fn build_rdb_file(head: &str, content: &[&[u8]]) -> Vec<u8> {
     [head.as_bytes(), &content.concat(), &[0xff], &[0; 8]].concat()
 }
 
@@ -88,22 +82,21 @@ fn file(head: &str, content: &[&[u8]]) -> Vec<u8> {
 fn module_types_are_skipped() {
     let last = b"\0\x01z\x01v";
     // "ReJSON-RL" and 3, as its module spells it.
-    let module =
-        b"\x07\x01m\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\x02\x07\x03abcd\x04abcdefgh\0";
+    let module = b"\x07\x01m\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\x02\x07\x03abcd\x04abcdefgh\0";
     let meta = b"\xf3\x01kmet\x05\x02xy\0\0\x01a\x01b";
     let beside = b"\xf7\x01\x02\x01\x02\x05\0\xf4\x01\x02\x03";
-    let redis = read(&file("REDIS0013", &[beside, module, meta, last]));
+    let redis = read_rdb_file(&build_rdb_file("REDIS0013", &[beside, module, meta, last]));
     assert_eq!(redis.broken, None);
     assert_eq!(redis.lines, ["{\"key\":\"a\",\"value\":\"b\"}", "{\"key\":\"z\",\"value\":\"v\"}"]);
     assert_eq!(redis.left, "left out 1 key of type ReJSON-RL: m");
-    let unknown = read(&file("REDIS0099", &[last, b"\x60\x01u\x01\x01", last]));
+    let unknown = read_rdb_file(&build_rdb_file("REDIS0099", &[last, b"\x60\x01u\x01\x01", last]));
     let why = unknown.broken.expect("nobody knows where it ends");
     assert!(unknown.lines.len() == 1 && why.contains("type 96"), "{why}");
 }
 
 #[test]
 fn truncated_or_corrupt_rdb_is_reported() {
-    let broken = |file: &[u8]| read(file).broken.unwrap_or_default();
+    let broken = |file: &[u8]| read_rdb_file(file).broken.unwrap_or_default();
     let end = LARGE.len();
     assert_eq!(broken(&LARGE[..end - 1]), format!("it is truncated after {} bytes", end - 1));
     (9..end).step_by(7).for_each(|end| assert_ne!(broken(&LARGE[..end]), "", "{end}"));
@@ -114,13 +107,10 @@ fn truncated_or_corrupt_rdb_is_reported() {
     // A release before 7 puts the commands since behind it.
     let appended = [SMALL, b"*1\r\n$4\r\nPING\r\n"].concat();
     assert!(broken(&appended).contains("append-only"), "{}", broken(&appended));
-    let base = file("REDIS0010", &[b"\xfa\x08aof-base\xc0\x01"]);
+    let base = build_rdb_file("REDIS0010", &[b"\xfa\x08aof-base\xc0\x01"]);
     assert!(broken(&base).contains("append-only"), "{}", broken(&base));
     // It has less than it says.
-    for huge in [
-        &b"\0\x01k\x81\x7f\xff\xff\xff\xff\xff\xff\xffv"[..],
-        b"\0\x01k\xc3\x04\x80\xff\xff\xff\xffv",
-    ] {
+    for huge in [&b"\0\x01k\x81\x7f\xff\xff\xff\xff\xff\xff\xffv"[..], b"\0\x01k\xc3\x04\x80\xff\xff\xff\xffv"] {
         assert!(broken(&[&b"REDIS0011"[..], huge].concat()).contains("truncated"));
     }
 }
@@ -128,7 +118,7 @@ fn truncated_or_corrupt_rdb_is_reported() {
 /// Any file is read to its end or to where it is broken: nothing panics, hangs, or takes memory for what is
 /// not there.
 #[test]
-fn files_with_any_bytes_are_read_or_refused() {
+fn arbitrary_rdb_bytes_never_panic_or_hang() {
     let mut state = 0x5eed_u64;
     let mut random = |below: usize| {
         // xorshift64*
@@ -147,16 +137,15 @@ fn files_with_any_bytes_are_read_or_refused() {
             let byte = [0, 1, 0x40, 0x80, 0x81, 0xc3, 0xff, random(256)][random(8)];
             file[at] = u8::try_from(byte).expect("a byte");
         }
-        broken += usize::from(read(&file).broken.is_some());
+        broken += usize::from(read_rdb_file(&file).broken.is_some());
     }
     assert!((100..1_000).contains(&broken), "{broken}");
 }
 
-/// Returns the type of a line, its words, and when its fields expire.
-fn words(line: &str) -> Vec<String> {
+/// Returns the type of a line, its elements, and when its fields expire.
+fn line_fields(line: &str) -> Vec<String> {
     let line: Line = serde_json::from_str(line).unwrap();
-    let items =
-        line.items.iter().flatten().map(|it| it.to_bytes().unwrap().escape_ascii().to_string());
+    let items = line.items.iter().flatten().map(|it| it.to_bytes().unwrap().escape_ascii().to_string());
     let expiries = line.fields_expire_at_ms.map(|it| format!("{it:?}"));
     line.kind.into_iter().chain(items).chain(expiries).collect()
 }
@@ -164,21 +153,17 @@ fn words(line: &str) -> Vec<String> {
 #[test]
 fn collections_of_redis_7_are_read_in_both_encodings() {
     for (file, zset) in [(SMALL, "1 2.5 a b c inf zset"), (LARGE, "1.0 2.5 a b c inf zset")] {
-        let lines = read(file).lines;
+        let lines = read_rdb_file(file).lines;
         let of = |key: &str| {
             let start = format!("{{\"key\":\"{key}\"");
-            words(lines.iter().find(|line| line.starts_with(&start)).unwrap())
+            line_fields(lines.iter().find(|line| line.starts_with(&start)).unwrap())
         };
         assert_eq!(of("list"), ["list", "a", "b", "3"]);
-        for (key, sorted) in [
-            ("numbers", "1 2 3 set"),
-            ("set", "3 a b set"),
-            ("hash", "2 f g hash v"),
-            ("zset", zset),
-        ] {
-            let mut words = of(key);
-            words.sort();
-            assert_eq!(words.join(" "), sorted);
+        for (key, sorted) in [("numbers", "1 2 3 set"), ("set", "3 a b set"), ("hash", "2 f g hash v"), ("zset", zset)]
+        {
+            let mut args = of(key);
+            args.sort();
+            assert_eq!(args.join(" "), sorted);
         }
         let records: String = of("stream")[1..].iter().map(|record| &record[3..4]).collect();
         assert_eq!(records, "551230", "two entries, group, consumer, pending entry, head");
@@ -202,126 +187,119 @@ const ENCODINGS: [(&str, u8, &[&[u8]], &str); 12] = [
     ("REDIS0012", 22, &[b"\x01\x05\x01f\x01v"], "hash f v [5]"),
     ("REDIS0012", 24, &[TIME, b"\x02\0\x01f\x01v\x05\x01g\x01w"], "hash f v g w [0, 104]"),
     ("REDIS0012", 25, &[TIME, LISTPACK], "hash f -7 [9]"),
-    (
-        "VALKEY080",
-        22,
-        &[b"\x02\x01f\x01v", TIME, b"\x01g\x01w", &[0xff; 8]],
-        "hash f v g w [100, 0]",
-    ),
+    ("VALKEY080", 22, &[b"\x02\x01f\x01v", TIME, b"\x01g\x01w", &[0xff; 8]], "hash f v g w [100, 0]"),
 ];
 
 #[test]
-fn collections_of_other_releases_are_read() {
+fn collections_of_other_redis_versions_are_read() {
     for (head, kind, value, expected) in ENCODINGS {
-        let whole = file(head, &[&[kind, 1, b'k'], &value.concat()]);
-        let Read { lines, broken, .. } = read(&whole);
-        assert_eq!((broken, &*words(&lines[0]).join(" ")), (None, expected));
+        let whole = build_rdb_file(head, &[&[kind, 1, b'k'], &value.concat()]);
+        let RdbReadResult { lines, broken, .. } = read_rdb_file(&whole);
+        assert_eq!((broken, &*line_fields(&lines[0]).join(" ")), (None, expected));
         // No damage makes it panic.
         for at in 9..whole.len() {
             for byte in [0, 1, 0x40, 0x80, 0xc0, 0xe0, 0xf0, 0xfe, 0xff] {
-                read(&[&whole[..at], &[byte], &whole[at + 1..]].concat());
+                read_rdb_file(&[&whole[..at], &[byte], &whole[at + 1..]].concat());
             }
         }
     }
 }
 
 #[test]
-fn a_collection_with_a_long_item_is_left_out_whole() {
+fn collection_with_an_oversized_item_is_skipped_entirely() {
     let list = b"\x01\x01l\x03\x01a\x80\0\x10\0\x01";
-    let found = read(&file("REDIS0011", &[list, &vec![0; (1 << 20) + 1], b"\x01b\0\x01z\x01v"]));
+    let found = read_rdb_file(&build_rdb_file("REDIS0011", &[list, &vec![0; (1 << 20) + 1], b"\x01b\0\x01z\x01v"]));
     assert_eq!(found.lines, ["{\"key\":\"z\",\"value\":\"v\"}"]);
     assert_eq!(found.left, "left out 1 key with an item of more than 1048576 bytes: l");
 }
 
 #[test]
-fn a_long_list_is_resumed_and_skipped_as_a_whole() {
+fn multi_line_list_is_resumed_and_skipped_as_a_unit() {
     let (string, list) = (b"\0\x01z\x01v", b"\x01\x01l\x67\x10");
-    let file = file("REDIS0011", &[b"\xfe\0", string, list, &b"\x01a".repeat(10_000), string]);
-    let (mut source, mut part) = (Source::new(Cursor::new(file), "f").unwrap(), Vec::new());
-    while source.next(&mut part).unwrap() {
-        source.skipping |= source.read == 3;
+    let file = build_rdb_file("REDIS0011", &[b"\xfe\0", string, list, &b"\x01a".repeat(10_000), string]);
+    let (mut source, mut part) = (ImportSource::new(Cursor::new(file), "f").unwrap(), Vec::new());
+    while source.append_next_line(&mut part).unwrap() {
+        source.skipping |= source.lines_read == 3;
     }
     let part = String::from_utf8(part).unwrap();
     let lines: Vec<_> = part.lines().collect();
     assert!(!lines[1].contains("more") && lines[2].ends_with("\"more\":true}"));
     assert_eq!(lines[3..], ["", lines[0]]);
-    assert_eq!([0, 1, 2, 3, 4, 5].map(|lines| source.place(lines).0), [0, 1, 1, 1, 4, 5]);
+    assert_eq!([0, 1, 2, 3, 4, 5].map(|lines| source.resume_position(lines).0), [0, 1, 1, 1, 4, 5]);
 }
 
 #[test]
-fn collections_of_a_server_are_read_by_dump() {
+fn live_server_collections_are_read_with_dump() {
     let mut set = b"\x02\x02\xc0\x01\x01a\x0a\0\xb0\x64\xe3\xd3\x6c\xb0\x7e\xb6".to_vec();
     let keys = ["gone", "huge", "s"].map(|key| (key, "set", set.clone(), 7));
-    let (url, serving) = serve(keys.to_vec(), true, 1);
-    let mut server = Server::connect(&url).unwrap();
+    let (url, serving) = spawn_mock_redis(keys.to_vec(), true, 1);
+    let mut server = RedisServerScanner::connect(&url).unwrap();
     let line = r#"{"key":"s","type":"set","items":["1","a"],"expires_at_ms":7}"#;
-    assert_eq!(lines(&mut server, 0), [line]);
-    assert!(server.left().remarks().unwrap().ends_with("1 key of more than 2 GiB: huge"));
+    assert_eq!(scan_all_lines(&mut server, 0), [line]);
+    assert!(server.skipped_keys().stderr_message().unwrap().ends_with("1 key of more than 2 GiB: huge"));
     drop(server);
     serving.join().unwrap();
     set[5] = b'b';
-    assert!(dumped_collection(&set).is_err(), "the checksum is wrong");
+    assert!(decode_dumped_collection(&set).is_err(), "the checksum is wrong");
 }
 
-/// A key of a server: its name, its type, its value, and until when it lives.
-type Served = (&'static str, &'static str, Vec<u8>, i64);
+/// Name, type, value and expiry.
+type MockRedisKey = (&'static str, &'static str, Vec<u8>, i64);
 
 /// Serves a few clients these keys, two to a page, and knows only commands that read.
-fn serve(keys: Vec<Served>, knows_when: bool, clients: usize) -> (String, JoinHandle<()>) {
+fn spawn_mock_redis(keys: Vec<MockRedisKey>, knows_when: bool, clients: usize) -> (String, JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("redis://me:secret@{}", listener.local_addr().expect("it is bound"));
     let serving = thread::spawn(move || {
         for _ in 0..clients {
             let (client, _) = listener.accept().expect("a client");
             client.set_nodelay(true).expect("it is connected");
-            serve_one(&mut Connection::over(client.into()), &keys, knows_when);
+            serve_mock_client(&mut RedisSourceConnection::from_socket(client.into()), &keys, knows_when);
         }
     });
     (url, serving)
 }
 
-fn serve_one(client: &mut Connection, keys: &[Served], knows_when: bool) {
+fn serve_mock_client(client: &mut RedisSourceConnection, keys: &[MockRedisKey], knows_when: bool) {
     let mut queue: Option<Vec<Vec<u8>>> = None;
-    while let Ok(Answer::List(count)) = client.answer() {
-        let words = (0..count).map(|_| match client.answer() {
-            Ok(Answer::Text(word)) => String::from_utf8(word.head).expect("names are text here"),
+    while let Ok(RedisReplyPart::Array(count)) = client.read_reply() {
+        let args = (0..count).map(|_| match client.read_reply() {
+            Ok(RedisReplyPart::String(arg)) => String::from_utf8(arg.head).expect("names are text here"),
             other => panic!("{other:?} is no word"),
         });
-        let words: Vec<_> = words.collect();
-        let words: Vec<_> = words.iter().map(String::as_str).collect();
-        let answer = match words[..] {
+        let args: Vec<_> = args.collect();
+        let args: Vec<_> = args.iter().map(String::as_str).collect();
+        let reply = match args[..] {
             ["MULTI"] => {
                 queue = Some(Vec::new());
                 b"+OK\r\n".to_vec()
             }
             ["EXEC"] => {
-                let answers = queue.take().expect("MULTI came before");
-                [format!("*{}\r\n", answers.len()).into_bytes(), answers.concat()].concat()
+                let replies = queue.take().expect("MULTI came before");
+                [format!("*{}\r\n", replies.len()).into_bytes(), replies.concat()].concat()
             }
             _ => {
-                let answer = answer_of(&words, keys, knows_when);
+                let reply = mock_reply(&args, keys, knows_when);
                 match &mut queue {
-                    Some(answers) => {
-                        answers.push(answer);
+                    Some(replies) => {
+                        replies.push(reply);
                         b"+QUEUED\r\n".to_vec()
                     }
-                    None => answer,
+                    None => reply,
                 }
             }
         };
-        client.send(&answer).expect("it reads");
+        client.send(&reply).expect("it reads");
     }
 }
 
-fn answer_of(words: &[&str], keys: &[Served], knows_when: bool) -> Vec<u8> {
+fn mock_reply(args: &[&str], keys: &[MockRedisKey], knows_when: bool) -> Vec<u8> {
     let bulk = |bytes: &[u8]| [format!("${}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat();
     let integer = |number: i64| format!(":{number}\r\n").into_bytes();
     let of = |name: &str| keys.iter().find(|key| key.0 == name);
-    match *words {
+    match *args {
         ["AUTH", "me", "secret"] | ["SELECT", "0"] => b"+OK\r\n".to_vec(),
-        ["INFO"] => bulk(
-            b"run_id:abc\r\ncluster_enabled:0\r\ndb0:keys=7,expires=1\r\ndb2:keys=3,expires=0\r\n",
-        ),
+        ["INFO"] => bulk(b"run_id:abc\r\ncluster_enabled:0\r\ndb0:keys=7,expires=1\r\ndb2:keys=3,expires=0\r\n"),
         ["SCAN", cursor, "COUNT", _] => {
             let begin: usize = cursor.parse().expect("a cursor of ours");
             let page = &keys[begin..keys.len().min(begin + 2)];
@@ -338,29 +316,27 @@ fn answer_of(words: &[&str], keys: &[Served], knows_when: bool) -> Vec<u8> {
         ["MEMORY", "USAGE", "huge"] => integer(3 << 30),
         ["DUMP", name] if name != "gone" => bulk(of(name).map_or(&[], |key| &key.2)),
         ["DUMP", _] => b"$-1\r\n".to_vec(),
-        ["STRLEN", name] => {
-            integer(of(name).map_or(0, |key| i64::try_from(key.2.len()).expect("short")))
-        }
+        ["STRLEN", name] => integer(of(name).map_or(0, |key| i64::try_from(key.2.len()).expect("short"))),
         ["GETRANGE", name, "0", "1048576"] => bulk(of(name).map_or(&[], |key| &key.2)),
         ["PEXPIRETIME", name] if knows_when => integer(of(name).map_or(-2, |key| key.3)),
         ["PEXPIRETIME" | "MEMORY", ..] => b"-ERR unknown command\r\n".to_vec(),
         ["PTTL", name] => integer(of(name).map_or(-2, |key| key.3.min(500))),
-        _ => panic!("{words:?} is not for an import"),
+        _ => panic!("{args:?} is not for an import"),
     }
 }
 
-fn lines(server: &mut Server, from: u64) -> Vec<String> {
+fn scan_all_lines(server: &mut RedisServerScanner, from: u64) -> Vec<String> {
     let mut read = from;
     std::iter::from_fn(|| {
-        let line = server.next(read).expect("it answers");
+        let line = server.next_key_lines(read).expect("it answers");
         read += 1;
-        line.map(|lines| text(&lines[0]))
+        line.map(|lines| line_to_text(&lines[0]))
     })
     .collect()
 }
 
 #[test]
-fn a_server_is_read_page_by_page_and_again_from_a_page_on() {
+fn server_scan_pages_through_keys_and_resumes_from_a_page() {
     let string = |key, value: &[u8]| (key, "string", value.to_vec(), -1);
     let keys = vec![
         string("a", b"1"),
@@ -371,19 +347,17 @@ fn a_server_is_read_page_by_page_and_again_from_a_page_on() {
         string("big", &vec![b'v'; (1 << 20) + 1]),
         ("c", "string", vec![b'v'; 1 << 20], 4_102_444_800_000),
     ];
-    let (url, serving) = serve(keys.clone(), true, 2);
-    let mut server = Server::connect(&url).expect("it serves");
-    assert_eq!((server.keys, server.name.contains("secret")), (7, false));
-    let begin = server.begin();
-    server.go_on(begin, ProgressBar::hidden());
-    let read = lines(&mut server, 0);
+    let (url, serving) = spawn_mock_redis(keys.clone(), true, 2);
+    let mut server = RedisServerScanner::connect(&url).expect("it serves");
+    assert_eq!((server.estimated_keys, server.name.contains("secret")), (7, false));
+    let begin = server.start_position();
+    server.resume_from(begin, ProgressBar::hidden());
+    let read = scan_all_lines(&mut server, 0);
     let long = "v".repeat(1 << 20);
     let last = format!("{{\"key\":\"c\",\"value\":\"{long}\",\"expires_at_ms\":4102444800000}}");
-    assert!(
-        read == ["{\"key\":\"a\",\"value\":\"1\"}", "{\"key\":\"b\",\"value64\":\"_w\"}", &*last]
-    );
-    let left = server.left().clone();
-    let said = left.remarks().expect("much is left out");
+    assert!(read == ["{\"key\":\"a\",\"value\":\"1\"}", "{\"key\":\"b\",\"value64\":\"_w\"}", &*last]);
+    let left = server.skipped_keys().clone();
+    let said = left.stderr_message().expect("much is left out");
     let expected = [
         "left out 3 keys of database 2",
         "left out 1 key of type ReJSON-RL: h",
@@ -394,22 +368,25 @@ fn a_server_is_read_page_by_page_and_again_from_a_page_on() {
     assert_eq!(said.lines().collect::<Vec<_>>(), expected);
 
     // The first line is imported, and the second one perhaps.
-    let (before, place) = server.place(1).expect("it has begun");
+    let (before, place) = server.resume_position(1).expect("it has begun");
     let kept = serde_json::to_string(&place).expect("strings");
     drop(server);
-    let place: Place = serde_json::from_str(&kept).expect("it was kept");
-    let mut again = Server::connect(&url).expect("it serves");
-    assert!(again.begin().is_of(&place) && !again.begin().is_of(&Place::default()));
-    again.go_on(place, ProgressBar::hidden());
+    let place: RedisScanPosition = serde_json::from_str(&kept).expect("it was kept");
+    let mut again = RedisServerScanner::connect(&url).expect("it serves");
+    assert!(
+        again.start_position().is_same_scan(&place)
+            && !again.start_position().is_same_scan(&RedisScanPosition::default())
+    );
+    again.resume_from(place, ProgressBar::hidden());
     assert_eq!(before, 1);
-    assert!(lines(&mut again, before) == read[1..]);
-    assert!(*again.left() == left, "all that was left out is known again, once");
+    assert!(scan_all_lines(&mut again, before) == read[1..]);
+    assert!(*again.skipped_keys() == left, "all that was left out is known again, once");
     drop(again);
     serving.join().expect("it was asked nothing else");
 
-    let (url, serving) = serve(keys, false, 1);
-    let mut old = Server::connect(&url).expect("it serves");
-    let read = lines(&mut old, 0);
+    let (url, serving) = spawn_mock_redis(keys, false, 1);
+    let mut old = RedisServerScanner::connect(&url).expect("it serves");
+    let read = scan_all_lines(&mut old, 0);
     assert!(read[2].ends_with("\",\"ttl_ms\":500}"), "it does not say when, but how long");
     drop(old);
     serving.join().expect("it was asked nothing else");

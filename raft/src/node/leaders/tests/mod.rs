@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use steadfast_codec::types::ReplicaId;
 
-use self::transfer::{Refusal, Verdict};
+use self::transfer::{ForwardedTransferResponse, TransferRefusal};
 use super::*;
 
 mod cluster;
@@ -12,49 +12,49 @@ mod faults;
 /// A moment long enough for anything to be stable.
 const LONG: Duration = Duration::from_secs(3_600);
 
-fn nodes(ids: &[u32]) -> Vec<NodeId> {
+fn node_ids(ids: &[u32]) -> Vec<NodeId> {
     ids.iter().copied().map(NodeId).collect()
 }
 
 const SHARD: ShardId = ShardId(4);
 
-fn ready() -> NodeView {
-    NodeView { standing: Eligibility::Ready, connected_for: LONG }
+fn ready_node() -> BalancingNodeView {
+    BalancingNodeView { eligibility: LeaderEligibility::Ready, connected_for: LONG }
 }
 
 /// Node 1 leads a shard that node 2 should lead, and then node 3.
-fn view() -> View {
+fn default_view() -> BalancingView {
     let led =
-        Led { since: LONG, joint: false, followers: [(NodeId(2), true), (NodeId(3), true)].into() };
-    let shard = ShardView {
+        LocalLeaderView { leading_for: LONG, joint: false, followers: [(NodeId(2), true), (NodeId(3), true)].into() };
+    let shard = BalancingShardView {
         shard: SHARD,
-        preferred: nodes(&[2, 3, 1]),
+        preferred: node_ids(&[2, 3, 1]),
         leader: Some(NodeId(1)),
-        led: Some(led),
+        leader_view: Some(led),
         transfers: 0,
-        chosen: false,
+        is_operator_choice: false,
     };
-    View {
+    BalancingView {
         me: NodeId(1),
-        standing: Eligibility::Ready,
-        nodes: [(NodeId(2), ready()), (NodeId(3), ready())].into(),
+        eligibility: LeaderEligibility::Ready,
+        nodes: [(NodeId(2), ready_node()), (NodeId(3), ready_node())].into(),
         shards: vec![shard],
     }
 }
 
-fn led(view: &mut View) -> &mut Led {
-    view.shards[0].led.as_mut().expect("it is led here")
+fn leader_view_mut(view: &mut BalancingView) -> &mut LocalLeaderView {
+    view.shards[0].leader_view.as_mut().expect("it is led here")
 }
 
-fn node(view: &mut View, id: u32) -> &mut NodeView {
+fn node_view_mut(view: &mut BalancingView, id: u32) -> &mut BalancingNodeView {
     view.nodes.get_mut(&NodeId(id)).expect("it is connected")
 }
 
 #[track_caller]
-fn check(change: impl FnOnce(&mut View), expected: Option<u32>) {
-    let mut view = view();
+fn assert_transfer_target(change: impl FnOnce(&mut BalancingView), expected: Option<u32>) {
+    let mut view = default_view();
     change(&mut view);
-    let to = policy::next(&view).map(|transfer| {
+    let to = policy::next_leader_transfer(&view).map(|transfer| {
         assert_eq!(transfer.shard, SHARD);
         transfer.to
     });
@@ -63,196 +63,194 @@ fn check(change: impl FnOnce(&mut View), expected: Option<u32>) {
 
 #[test]
 fn leader_moves_to_the_preferred_node_once_it_caught_up() {
-    check(|_| {}, Some(2));
+    assert_transfer_target(|_| {}, Some(2));
     let almost = limits::LEADER_STABLE_MIN - Duration::from_millis(1);
-    check(|view| node(view, 2).connected_for = almost, None);
-    check(|view| node(view, 2).connected_for = limits::LEADER_STABLE_MIN, Some(2));
-    check(|view| node(view, 2).standing = Eligibility::Draining, Some(3));
-    let draining_and_fresh = |view: &mut View| {
-        *node(view, 2) = NodeView { standing: Eligibility::Draining, connected_for: almost };
+    assert_transfer_target(|view| node_view_mut(view, 2).connected_for = almost, None);
+    assert_transfer_target(|view| node_view_mut(view, 2).connected_for = limits::LEADER_STABLE_MIN, Some(2));
+    assert_transfer_target(|view| node_view_mut(view, 2).eligibility = LeaderEligibility::Draining, Some(3));
+    let draining_and_fresh = |view: &mut BalancingView| {
+        *node_view_mut(view, 2) = BalancingNodeView { eligibility: LeaderEligibility::Draining, connected_for: almost };
     };
-    check(draining_and_fresh, Some(3));
-    check(|view| node(view, 2).standing = Eligibility::DiskFull, Some(3));
-    check(
+    assert_transfer_target(draining_and_fresh, Some(3));
+    assert_transfer_target(|view| node_view_mut(view, 2).eligibility = LeaderEligibility::DiskFull, Some(3));
+    assert_transfer_target(
         |view| {
             view.nodes.remove(&NodeId(2));
         },
         Some(3),
     );
-    check(
+    assert_transfer_target(
         |view| {
-            led(view).followers.insert(NodeId(2), false);
+            leader_view_mut(view).followers.insert(NodeId(2), false);
         },
         None,
     );
-    check(
+    assert_transfer_target(
         |view| {
-            led(view).followers.remove(&NodeId(2));
+            leader_view_mut(view).followers.remove(&NodeId(2));
         },
         Some(3),
     );
-    check(|view| view.nodes.clear(), None);
+    assert_transfer_target(|view| view.nodes.clear(), None);
 }
 
 #[test]
-fn a_leader_that_comes_first_keeps_its_shard() {
-    check(|view| view.shards[0].preferred = nodes(&[1, 2, 3]), None);
-    let without_2 = |view: &mut View| {
-        view.shards[0].preferred = nodes(&[2, 1, 3]);
+fn leader_keeps_its_shard_if_it_is_the_most_preferred_available() {
+    assert_transfer_target(|view| view.shards[0].preferred = node_ids(&[1, 2, 3]), None);
+    let without_2 = |view: &mut BalancingView| {
+        view.shards[0].preferred = node_ids(&[2, 1, 3]);
         view.nodes.remove(&NodeId(2));
     };
-    check(without_2, None);
+    assert_transfer_target(without_2, None);
 }
 
 #[test]
-fn a_shard_stays_while_something_speaks_against_it() {
-    check(|view| view.standing = Eligibility::Draining, None);
-    check(|view| view.standing = Eligibility::DiskFull, None);
-    check(|view| view.shards[0].led = None, None);
-    check(|view| view.shards[0].chosen = true, None);
-    check(|view| led(view).joint = true, None);
-    check(|view| led(view).since = limits::LEADER_STABLE_MIN / 2, None);
-    check(|view| view.shards[0].transfers = limits::TRANSFERS_MAX - 1, Some(2));
-    check(|view| view.shards[0].transfers = limits::TRANSFERS_MAX, None);
+fn no_transfer_while_any_precondition_fails() {
+    assert_transfer_target(|view| view.eligibility = LeaderEligibility::Draining, None);
+    assert_transfer_target(|view| view.eligibility = LeaderEligibility::DiskFull, None);
+    assert_transfer_target(|view| view.shards[0].leader_view = None, None);
+    assert_transfer_target(|view| view.shards[0].is_operator_choice = true, None);
+    assert_transfer_target(|view| leader_view_mut(view).joint = true, None);
+    assert_transfer_target(|view| leader_view_mut(view).leading_for = limits::LEADER_STABLE_MIN / 2, None);
+    assert_transfer_target(|view| view.shards[0].transfers = limits::TRANSFERS_MAX - 1, Some(2));
+    assert_transfer_target(|view| view.shards[0].transfers = limits::TRANSFERS_MAX, None);
 }
 
 /// Returns who is given the shard when node 1 goes, after `change`.
-fn given(change: impl FnOnce(&mut View)) -> Option<u32> {
-    let mut view = view();
+fn successor_after(change: impl FnOnce(&mut BalancingView)) -> Option<u32> {
+    let mut view = default_view();
     change(&mut view);
-    policy::successor(&view, &view.shards[0], &BTreeMap::new()).map(|node| node.0)
+    policy::pick_successor(&view, &view.shards[0], &BTreeMap::new()).map(|node| node.0)
 }
 
-/// Adds a shard that `leader` leads.
-fn add_led_by(view: &mut View, leader: u32) {
-    let shard = ShardView {
+fn add_shard_led_by(view: &mut BalancingView, leader: u32) {
+    let shard = BalancingShardView {
         shard: ShardId(5),
         leader: Some(NodeId(leader)),
-        led: None,
+        leader_view: None,
         ..view.shards[0].clone()
     };
     view.shards.push(shard);
 }
 
 #[test]
-fn who_leads_fewest_is_given_what_a_leader_gives_away() {
-    assert_eq!(given(|_| {}), Some(2), "both lead none: the preferred one");
-    assert_eq!(given(|view| add_led_by(view, 2)), Some(3));
-    let lagging = |view: &mut View| {
-        add_led_by(view, 2);
-        led(view).followers.insert(NodeId(3), false);
+fn handover_picks_the_node_that_leads_fewest_shards() {
+    assert_eq!(successor_after(|_| {}), Some(2), "both lead none: the preferred one");
+    assert_eq!(successor_after(|view| add_shard_led_by(view, 2)), Some(3));
+    let lagging = |view: &mut BalancingView| {
+        add_shard_led_by(view, 2);
+        leader_view_mut(view).followers.insert(NodeId(3), false);
     };
-    assert_eq!(given(lagging), Some(2), "one that lags is the last resort");
-    let fresh = |view: &mut View| {
-        add_led_by(view, 2);
-        node(view, 3).connected_for = Duration::from_secs(1);
+    assert_eq!(successor_after(lagging), Some(2), "one that lags is the last resort");
+    let fresh = |view: &mut BalancingView| {
+        add_shard_led_by(view, 2);
+        node_view_mut(view, 3).connected_for = Duration::from_secs(1);
     };
-    assert_eq!(given(fresh), Some(2), "and so is one that has only just come");
-    assert_eq!(given(|view| node(view, 2).standing = Eligibility::Draining), Some(3));
+    assert_eq!(successor_after(fresh), Some(2), "and so is one that has only just come");
+    assert_eq!(successor_after(|view| node_view_mut(view, 2).eligibility = LeaderEligibility::Draining), Some(3));
     assert_eq!(
-        given(|view| {
-            led(view).followers.remove(&NodeId(2));
+        successor_after(|view| {
+            leader_view_mut(view).followers.remove(&NodeId(2));
         }),
         Some(3)
     );
-    assert_eq!(given(|view| led(view).followers.clear()), None);
-    assert_eq!(given(|view| led(view).joint = true), None);
+    assert_eq!(successor_after(|view| leader_view_mut(view).followers.clear()), None);
+    assert_eq!(successor_after(|view| leader_view_mut(view).joint = true), None);
     // What was given away a moment ago counts.
-    let view = view();
+    let view = default_view();
     let given = [(ShardId(4), NodeId(9)), (ShardId(5), NodeId(2))].into();
     let mut both = view.clone();
-    add_led_by(&mut both, 1);
-    assert_eq!(policy::successor(&both, &both.shards[0], &given), Some(NodeId(3)));
+    add_shard_led_by(&mut both, 1);
+    assert_eq!(policy::pick_successor(&both, &both.shards[0], &given), Some(NodeId(3)));
 }
 
-const GROUP: GroupId = GroupId::first(ShardId(2));
+const GROUP: GroupId = GroupId::first_attempt(ShardId(2));
 const TO: NodeId = NodeId(3);
 
-fn term(number: u64) -> Term {
-    Term { number, leader: ReplicaId::new(TO, 1) }
+fn term(number: u64) -> LeaderTerm {
+    LeaderTerm { number, leader: ReplicaId::new(TO, 1) }
 }
 
 #[test]
-fn transfers_count_for_a_minute_wherever_they_were_asked_for() {
+fn transfers_from_any_node_count_for_a_minute() {
     let start = Instant::now();
-    let (mut here, mut there) = (RecentTransfers::default(), RecentTransfers::default());
-    here.note((GROUP, TO), term(5), TransferCause::Preference, start);
+    let (mut here, mut there) = (RecentLeaderTransfers::default(), RecentLeaderTransfers::default());
+    here.record((GROUP, TO), term(5), TransferCause::Preference, start);
     let later = start + Duration::from_secs(20);
-    there.hear(&here.tell(later), later);
-    there.note((GROUP, NodeId(1)), term(6), TransferCause::Preference, later);
-    here.hear(&there.tell(later), later);
+    there.merge_from_peer(&here.to_report(later), later);
+    there.record((GROUP, NodeId(1)), term(6), TransferCause::Preference, later);
+    here.merge_from_peer(&there.to_report(later), later);
     for moves in [&here, &there] {
-        assert_eq!(moves.count(GROUP, later), 2, "each counts once");
-        assert_eq!(moves.count(GroupId::first(ShardId(3)), later), 0);
-        assert_eq!(moves.count(GROUP, start + limits::TRANSFERS_WINDOW), 1, "ages travel along");
-        assert_eq!(moves.count(GROUP, later + limits::TRANSFERS_WINDOW), 0);
+        assert_eq!(moves.recent_count(GROUP, later), 2, "each counts once");
+        assert_eq!(moves.recent_count(GroupId::first_attempt(ShardId(3)), later), 0);
+        assert_eq!(moves.recent_count(GROUP, start + limits::TRANSFERS_WINDOW), 1, "ages travel along");
+        assert_eq!(moves.recent_count(GROUP, later + limits::TRANSFERS_WINDOW), 0);
     }
-    assert_eq!(here.tell(later)[0].age_ms, 20_000);
-    let end = later + limits::OPERATOR_CHOICE_STANDS;
-    assert!(here.tell(end).is_empty(), "it is forgotten in the end");
+    assert_eq!(here.to_report(later)[0].age_ms, 20_000);
+    let end = later + limits::MANUAL_LEADER_HOLD;
+    assert!(here.to_report(end).is_empty(), "it is forgotten in the end");
 }
 
 #[test]
-fn what_an_operator_chose_stands_until_that_leader_goes() {
+fn operator_choice_lasts_until_that_leaders_term_ends() {
     let now = Instant::now();
-    let mut moves = RecentTransfers::default();
-    moves.note((GROUP, TO), term(5), TransferCause::Operator, now);
-    let chosen =
-        |leader, number, after| moves.is_chosen((GROUP, NodeId(leader)), term(number), now + after);
-    let almost = limits::OPERATOR_CHOICE_STANDS - Duration::from_millis(1);
+    let mut moves = RecentLeaderTransfers::default();
+    moves.record((GROUP, TO), term(5), TransferCause::Operator, now);
+    let chosen = |leader, number, after| moves.is_operator_choice((GROUP, NodeId(leader)), term(number), now + after);
+    let almost = limits::MANUAL_LEADER_HOLD - Duration::from_millis(1);
     assert!(chosen(3, 6, Duration::ZERO));
     assert!(chosen(3, 6, almost));
-    assert!(!chosen(3, 6, limits::OPERATOR_CHOICE_STANDS), "not for ever");
+    assert!(!chosen(3, 6, limits::MANUAL_LEADER_HOLD), "not for ever");
     assert!(!chosen(1, 6, Duration::ZERO), "another leads");
     assert!(!chosen(3, 7, Duration::ZERO), "it went, and came back by itself");
-    let mut preferred = RecentTransfers::default();
-    preferred.note((GROUP, TO), term(5), TransferCause::Preference, now);
-    assert!(!preferred.is_chosen((GROUP, TO), term(6), now));
+    let mut preferred = RecentLeaderTransfers::default();
+    preferred.record((GROUP, TO), term(5), TransferCause::Preference, now);
+    assert!(!preferred.is_operator_choice((GROUP, TO), term(6), now));
 }
 
 #[test]
-fn memory_is_bounded() {
+fn recent_transfer_list_is_limited_in_size() {
     let now = Instant::now();
-    let mut moves = RecentTransfers::default();
+    let mut moves = RecentLeaderTransfers::default();
     for number in 0..100 {
-        moves.note((GROUP, TO), term(number), TransferCause::Operator, now);
+        moves.record((GROUP, TO), term(number), TransferCause::Operator, now);
     }
-    let told = moves.tell(now);
+    let told = moves.to_report(now);
     let terms: Vec<u64> = told.iter().map(|it| it.term).collect();
     assert_eq!(terms, [96, 97, 98, 99], "the newest of a shard stay");
     for shard in 0..2_000 {
-        let group = GroupId::first(ShardId(shard));
-        moves.note((group, TO), term(1), TransferCause::Operator, now);
+        let group = GroupId::first_attempt(ShardId(shard));
+        moves.record((group, TO), term(1), TransferCause::Operator, now);
     }
-    assert_eq!(moves.tell(now).len(), limits::MOVES_KEPT_MAX);
+    assert_eq!(moves.to_report(now).len(), limits::TRANSFERS_KEPT_MAX);
 }
 
 #[test]
-fn a_verdict_comes_back_as_it_was_given() {
+fn transfer_response_round_trips() {
     let refusals = [
-        Refusal::Joint,
-        Refusal::NotVoter { voters: nodes(&[1, 2, 3]) },
-        Refusal::NotVoter { voters: Vec::new() },
-        Refusal::Unreachable,
-        Refusal::Lags { entries: 1 << 40 },
-        Refusal::Draining,
-        Refusal::DiskFull,
-        Refusal::JustStarted,
+        TransferRefusal::JointConsensus,
+        TransferRefusal::NotVoter { voters: node_ids(&[1, 2, 3]) },
+        TransferRefusal::NotVoter { voters: Vec::new() },
+        TransferRefusal::Unreachable,
+        TransferRefusal::Lagging { entries: 1 << 40 },
+        TransferRefusal::Draining,
+        TransferRefusal::DiskFull,
+        TransferRefusal::JustStarted,
     ];
     let others = [
-        Verdict::Done,
-        Verdict::NotHere,
-        Verdict::TimedOut(None),
-        Verdict::TimedOut(Some(NodeId(2))),
+        ForwardedTransferResponse::Done,
+        ForwardedTransferResponse::NotHere,
+        ForwardedTransferResponse::TimedOut(None),
+        ForwardedTransferResponse::TimedOut(Some(NodeId(2))),
     ];
-    for verdict in refusals.into_iter().map(Verdict::Refused).chain(others) {
+    for verdict in refusals.into_iter().map(ForwardedTransferResponse::Refused).chain(others) {
         let bytes = verdict.encode();
-        assert_eq!(Verdict::decode(bytes.clone()), Ok(verdict));
+        assert_eq!(ForwardedTransferResponse::decode(bytes.clone()), Ok(verdict));
         for end in 0..bytes.len() {
-            assert!(Verdict::decode(bytes.slice(..end)).is_err(), "cut at {end}");
+            assert!(ForwardedTransferResponse::decode(bytes.slice(..end)).is_err(), "cut at {end}");
         }
     }
-    assert!(Verdict::decode(Bytes::from_static(&[1, 0, 0])).is_err(), "a byte too many");
-    assert!(Verdict::decode(Bytes::from_static(&[2, 0])).is_err(), "another version");
-    assert_eq!(&Verdict::Refused(Refusal::Draining).encode()[..], [1, 6, 1]);
+    assert!(ForwardedTransferResponse::decode(Bytes::from_static(&[1, 0, 0])).is_err(), "a byte too many");
+    assert!(ForwardedTransferResponse::decode(Bytes::from_static(&[2, 0])).is_err(), "another version");
+    assert_eq!(&ForwardedTransferResponse::Refused(TransferRefusal::Draining).encode()[..], [1, 6, 1]);
 }

@@ -4,192 +4,189 @@ use std::sync::{Arc, Mutex};
 use futures_util::{StreamExt, stream};
 use openraft::entry::EntryPayload;
 use openraft::raft::StreamAppendError;
-use steadfast_codec::limits::{APPEND_ANSWER_TIMEOUT, COMMIT_HOLD};
-use steadfast_codec::types::{
-    ClusterId, DirectoryId, LogPosition, NodeId, Sequence, ShardId, Term, Vote,
-};
+use steadfast_codec::limits::{APPEND_RESPONSE_TIMEOUT, COMMIT_HOLD};
+use steadfast_codec::types::{ClusterId, DirectoryId, LeaderTerm, LogPosition, NodeId, ShardId, Vote, WalSequence};
 use tokio::time::{Instant, sleep};
 
-use super::super::rpc::messages::{decode_request, encode_answer};
-use super::super::types::{EncodedEntry, RaftEntry, RaftLogId, log_id, raft_vote};
+use super::super::rpc::messages::{decode_request, encode_response};
+use super::super::types::{EncodedEntry, RaftEntry, RaftLogId, to_raft_log_id, to_raft_vote};
 use super::*;
-use crate::sys::net::Address;
-use crate::sys::net::sim::Fabric;
+use crate::sys::net::PeerAddress;
+use crate::sys::net::sim::SimNetwork;
 use crate::sys::runtime::with_seed;
-use crate::transport::boots::Boots;
-use crate::transport::exchange::Exchange;
-use crate::transport::frame::{Reason, Refused};
-use crate::transport::hello::{Member, PeerInfo};
-use crate::transport::{Callbacks, Handler};
+use crate::transport::boots::BootChain;
+use crate::transport::exchange::StatusExchange;
+use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
+use crate::transport::hello::{ClusterMemberId, HandshakeInfo};
+use crate::transport::{PeerRequestHandler, TransportCallbacks};
 
 mod snapshots;
 
-const GROUP: GroupId = GroupId::first(ShardId(1));
+const GROUP: GroupId = GroupId::first_attempt(ShardId(1));
 const LEADER: ReplicaId = ReplicaId::new(NodeId(1), 1);
 const FOLLOWER: ReplicaId = ReplicaId::new(NodeId(2), 1);
 
-fn address(node: u32) -> Address {
-    Address(format!("h{node}:1"))
+fn node_address(node: u32) -> PeerAddress {
+    PeerAddress(format!("h{node}:1"))
 }
 
-async fn transport(fabric: &Fabric, node: u32, handle: Handler) -> Transport {
-    let present = move || PeerInfo {
-        member: Some(Member { cluster: ClusterId(1), node: NodeId(node) }),
+async fn start_transport(fabric: &SimNetwork, node: u32, handle: PeerRequestHandler) -> PeerTransport {
+    let present = move || HandshakeInfo {
+        member: Some(ClusterMemberId { cluster: ClusterId(1), node: NodeId(node) }),
         directory: DirectoryId(u128::from(node)),
-        boots: Boots::first(DirectoryId(u128::from(node)), 1),
-        recovered: Sequence(0),
-        synced: Sequence(0),
+        boots: BootChain::with_first_boot(DirectoryId(u128::from(node)), 1),
+        recovered: WalSequence(0),
+        synced: WalSequence(0),
         lease: Duration::from_millis(600),
-        peer: address(node),
+        peer: node_address(node),
         http: String::new(),
         zone: String::new(),
         build: String::new(),
     };
-    let callbacks = Callbacks {
+    let callbacks = TransportCallbacks {
         has_left: Arc::new(|_| false),
-        is_news: Arc::new(|_| false),
-        present: Arc::new(present),
+        is_newer_than_map: Arc::new(|_| false),
+        handshake_info: Arc::new(present),
         accept: Arc::new(|_| Ok(())),
-        make_exchange: Arc::new(Exchange::default),
-        take_exchange: Arc::new(|_, _| Ok(())),
-        lost: Arc::new(|_| {}),
+        make_exchange: Arc::new(StatusExchange::default),
+        on_exchange: Arc::new(|_, _| Ok(())),
+        on_peer_lost: Arc::new(|_| {}),
         handle,
     };
-    let net = Arc::new(fabric.host(&format!("h{node}")));
-    Transport::start(net, &address(node), Default::default(), callbacks).await.unwrap()
+    let net = Arc::new(fabric.host_network(&format!("h{node}")));
+    PeerTransport::start(net, &node_address(node), Default::default(), callbacks).await.unwrap()
 }
 
 /// Returns the route from a leader on node 1 to a follower on node 2 with this handler.
-async fn route(fabric: &Fabric, handle: Handler) -> Route {
-    let refuse: Handler = Arc::new(|_| panic!("the leader is asked nothing"));
-    let leader = transport(fabric, 1, refuse).await;
-    let follower = transport(fabric, 2, handle).await;
-    leader.set_peers(&BTreeMap::from([(NodeId(2), address(2))]));
-    follower.set_peers(&BTreeMap::from([(NodeId(1), address(1))]));
+async fn link_to_follower(fabric: &SimNetwork, handle: PeerRequestHandler) -> ReplicaLink {
+    let refuse: PeerRequestHandler = Arc::new(|_| panic!("the leader is asked nothing"));
+    let leader = start_transport(fabric, 1, refuse).await;
+    let follower = start_transport(fabric, 2, handle).await;
+    leader.set_peers(&BTreeMap::from([(NodeId(2), node_address(2))]));
+    follower.set_peers(&BTreeMap::from([(NodeId(1), node_address(1))]));
     while !leader.peer(NodeId(2)).unwrap().is_connected() {
         sleep(Duration::from_millis(1)).await;
     }
-    Network::new(leader, GROUP, LEADER, Arc::new(|_| ())).route(FOLLOWER)
+    ReplicaNetwork::new(leader, GROUP, LEADER, Arc::new(|_| ())).link_to(FOLLOWER)
 }
 
-type Append = AppendEntriesRequest<Types>;
-type Answer = AppendEntriesResponse<Types>;
+type TestAppendRequest = AppendEntriesRequest<OpenraftTypeConfig>;
+type TestAppendResponse = AppendEntriesResponse<OpenraftTypeConfig>;
 
-/// A follower that takes `delay` for each append and answers it by `answer`.
-fn follower(delay: Duration, answer: impl Fn(Append) -> Answer + Send + Sync + 'static) -> Handler {
-    let answer = Arc::new(answer);
+/// A follower that takes `delay` for each append and answers it by `response`.
+fn mock_follower(
+    delay: Duration,
+    response: impl Fn(TestAppendRequest) -> TestAppendResponse + Send + Sync + 'static,
+) -> PeerRequestHandler {
+    let response = Arc::new(response);
     Arc::new(move |incoming| {
-        assert_eq!(
-            (incoming.from, incoming.group, incoming.kind),
-            (NodeId(1), GROUP, Kind::Append)
-        );
-        let (to, append) = decode_request::<Append>(incoming.body).unwrap();
+        assert_eq!((incoming.from, incoming.group, incoming.kind), (NodeId(1), GROUP, PeerRequestKind::Append));
+        let (to, append) = decode_request::<TestAppendRequest>(incoming.body).unwrap();
         assert_eq!(to, FOLLOWER);
-        let answer = encode_answer(&answer(append));
+        let response = encode_response(&response(append));
         Box::pin(async move {
             sleep(delay).await;
-            Ok(answer)
+            Ok(response)
         })
     })
 }
 
-fn id(index: u64) -> RaftLogId {
-    log_id(LogPosition { term: Term { number: 5, leader: LEADER }, index })
+fn log_id_at(index: u64) -> RaftLogId {
+    to_raft_log_id(LogPosition { term: LeaderTerm { number: 5, leader: LEADER }, index })
 }
 
 fn leader_vote() -> RaftVote {
-    raft_vote(Vote { term: Term { number: 5, leader: LEADER }, committed: true })
+    to_raft_vote(Vote { term: LeaderTerm { number: 5, leader: LEADER }, committed: true })
 }
 
 /// The append of one entry of some bytes, or a heartbeat.
-fn append(index: u64, bytes: Option<usize>) -> Append {
+fn append_request(index: u64, bytes: Option<usize>) -> TestAppendRequest {
     let payload = |bytes| EntryPayload::Normal(EncodedEntry(vec![7; bytes].into()));
-    let entry = |bytes| RaftEntry { log_id: id(index), payload: payload(bytes) };
-    Append {
+    let entry = |bytes| RaftEntry { log_id: log_id_at(index), payload: payload(bytes) };
+    TestAppendRequest {
         vote: leader_vote(),
-        prev_log_id: index.checked_sub(1).map(id),
+        prev_log_id: index.checked_sub(1).map(log_id_at),
         entries: bytes.map(entry).into_iter().collect(),
         leader_commit: None,
     }
 }
 
-fn option() -> RPCOption {
+fn rpc_option() -> RPCOption {
     RPCOption::new(Duration::from_millis(100))
 }
 
-async fn collect(
-    route: &mut Route,
-    appends: Vec<Append>,
-) -> Vec<Result<StreamAppendResult<Types>, RPCError<Types>>> {
-    route.stream_append(stream::iter(appends), option()).await.unwrap().collect().await
+async fn stream_appends(
+    route: &mut ReplicaLink,
+    appends: Vec<TestAppendRequest>,
+) -> Vec<Result<StreamAppendResult<OpenraftTypeConfig>, RPCError<OpenraftTypeConfig>>> {
+    route.stream_append(stream::iter(appends), rpc_option()).await.unwrap().collect().await
 }
 
 #[tokio::test(start_paused = true)]
 async fn appends_are_pipelined_and_answered_in_order() {
     with_seed(1, async {
-        let second = follower(Duration::from_secs(1), |_| Answer::Success);
-        let mut route = route(&Fabric::new(1), second).await;
+        let second = mock_follower(Duration::from_secs(1), |_| TestAppendResponse::Success);
+        let mut route = link_to_follower(&SimNetwork::new(1), second).await;
         let before = Instant::now();
-        let appends = (0..50).map(|index| append(index, Some(100))).collect();
-        let answers = collect(&mut route, appends).await;
+        let appends = (0..50).map(|index| append_request(index, Some(100))).collect();
+        let responses = stream_appends(&mut route, appends).await;
         // One after the other they would take 50 seconds.
         assert!(before.elapsed() < Duration::from_millis(1_100), "{:?}", before.elapsed());
-        let matched: Vec<_> = answers.into_iter().map(|answer| answer.unwrap().unwrap()).collect();
-        assert_eq!(matched, (0..50).map(|index| Some(id(index))).collect::<Vec<_>>());
+        let matched: Vec<_> = responses.into_iter().map(|response| response.unwrap().unwrap()).collect();
+        assert_eq!(matched, (0..50).map(|index| Some(log_id_at(index))).collect::<Vec<_>>());
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_than_the_queue_holds_waits_for_room() {
+async fn appends_wait_when_the_send_queue_is_full() {
     with_seed(2, async {
-        let fabric = Fabric::new(2);
-        let mut route = route(&fabric, follower(Duration::ZERO, |_| Answer::Success)).await;
+        let fabric = SimNetwork::new(2);
+        let mut route = link_to_follower(&fabric, mock_follower(Duration::ZERO, |_| TestAppendResponse::Success)).await;
         // Other streams have filled the connection.
         let peer = route.network.transport.peer(NodeId(2)).unwrap();
-        let heartbeat = encode_request(FOLLOWER, &append(0, None));
-        while peer.request(Kind::Append, GROUP, heartbeat.clone()).is_ok() {}
-        let appends = (0..100).map(|index| append(index, Some(1 << 20))).collect();
-        let answers = collect(&mut route, appends).await;
-        assert_eq!(answers.len(), 100);
-        assert!(answers.iter().all(|answer| matches!(answer, Ok(Ok(_)))));
+        let heartbeat = encode_request(FOLLOWER, &append_request(0, None));
+        while peer.request(PeerRequestKind::Append, GROUP, heartbeat.clone()).is_ok() {}
+        let appends = (0..100).map(|index| append_request(index, Some(1 << 20))).collect();
+        let responses = stream_appends(&mut route, appends).await;
+        assert_eq!(responses.len(), 100);
+        assert!(responses.iter().all(|response| matches!(response, Ok(Ok(_)))));
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_answer_that_is_no_success_is_the_last() {
+async fn append_stream_ends_at_the_first_failure() {
     with_seed(3, async {
-        let answer = |append: Append| match append.prev_log_id.map(|id| id.index) {
-            Some(7) => Answer::Conflict,
-            _ => Answer::Success,
+        let response = |append: TestAppendRequest| match append.prev_log_id.map(|id| id.index) {
+            Some(7) => TestAppendResponse::Conflict,
+            _ => TestAppendResponse::Success,
         };
-        let mut route = route(&Fabric::new(3), follower(Duration::ZERO, answer)).await;
-        let appends = [0, 1, 2, 8, 9].map(|index| append(index, Some(1))).into();
-        let answers = collect(&mut route, appends).await;
-        assert_eq!(answers.len(), 4);
-        assert!(matches!(&answers[3], Ok(Err(StreamAppendError::Conflict(at))) if *at == id(7)));
+        let mut route = link_to_follower(&SimNetwork::new(3), mock_follower(Duration::ZERO, response)).await;
+        let appends = [0, 1, 2, 8, 9].map(|index| append_request(index, Some(1))).into();
+        let responses = stream_appends(&mut route, appends).await;
+        assert_eq!(responses.len(), 4);
+        assert!(matches!(&responses[3], Ok(Err(StreamAppendError::Conflict(at))) if *at == log_id_at(7)));
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_takes_back_what_it_answered_for_is_condemned() {
+async fn follower_that_loses_acknowledged_entries_is_reported() {
     with_seed(9, async {
-        let answer = |append: Append| match append.prev_log_id.map(|id| id.index) {
-            Some(2) => Answer::Conflict,
-            _ => Answer::Success,
+        let response = |append: TestAppendRequest| match append.prev_log_id.map(|id| id.index) {
+            Some(2) => TestAppendResponse::Conflict,
+            _ => TestAppendResponse::Success,
         };
-        let mut route = route(&Fabric::new(9), follower(Duration::ZERO, answer)).await;
+        let mut route = link_to_follower(&SimNetwork::new(9), mock_follower(Duration::ZERO, response)).await;
         let condemned = Arc::new(Mutex::new(Vec::new()));
         let list = Arc::clone(&condemned);
-        route.network.condemn = Arc::new(move |node| list.lock().unwrap().push(node));
-        let answers =
-            collect(&mut route, (0..4).map(|index| append(index, Some(1))).collect()).await;
-        assert!(matches!(&answers[3], Err(RPCError::Unreachable(_))), "{answers:?}");
+        route.network.on_data_loss = Arc::new(move |node| list.lock().unwrap().push(node));
+        let responses = stream_appends(&mut route, (0..4).map(|index| append_request(index, Some(1))).collect()).await;
+        assert!(matches!(&responses[3], Err(RPCError::Unreachable(_))), "{responses:?}");
         assert_eq!(*condemned.lock().unwrap(), [NodeId(2)]);
         // What it answered on an earlier stream counts too.
-        let again = collect(&mut route, vec![append(3, None)]).await;
+        let again = stream_appends(&mut route, vec![append_request(3, None)]).await;
         assert!(matches!(&again[0], Err(RPCError::Unreachable(_))), "{again:?}");
     })
     .await;
@@ -198,47 +195,43 @@ async fn a_follower_that_takes_back_what_it_answered_for_is_condemned() {
 #[tokio::test(start_paused = true)]
 async fn an_impossible_conflict_is_an_error() {
     with_seed(4, async {
-        let follower = follower(Duration::ZERO, |_| Answer::Conflict);
-        let mut route = route(&Fabric::new(4), follower).await;
-        let answers = collect(&mut route, vec![append(0, None)]).await;
-        assert!(matches!(&answers[..], [Err(RPCError::Unreachable(_))]));
+        let follower = mock_follower(Duration::ZERO, |_| TestAppendResponse::Conflict);
+        let mut route = link_to_follower(&SimNetwork::new(4), follower).await;
+        let responses = stream_appends(&mut route, vec![append_request(0, None)]).await;
+        assert!(matches!(&responses[..], [Err(RPCError::Unreachable(_))]));
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn late_answers_time_out_entries_later_than_heartbeats() {
+async fn entry_appends_have_a_longer_timeout_than_heartbeats() {
     with_seed(5, async {
-        let never = follower(Duration::from_secs(3600), |_| Answer::Success);
-        let mut route = route(&Fabric::new(5), never).await;
+        let never = mock_follower(Duration::from_secs(3600), |_| TestAppendResponse::Success);
+        let mut route = link_to_follower(&SimNetwork::new(5), never).await;
         let before = Instant::now();
-        let heartbeat = collect(&mut route, vec![append(1, None)]).await;
+        let heartbeat = stream_appends(&mut route, vec![append_request(1, None)]).await;
         assert!(matches!(&heartbeat[..], [Err(RPCError::Timeout(_))]));
         assert_eq!(before.elapsed().as_millis(), 100);
-        let entries = collect(&mut route, vec![append(1, Some(1))]).await;
+        let entries = stream_appends(&mut route, vec![append_request(1, Some(1))]).await;
         assert!(matches!(&entries[..], [Err(RPCError::Timeout(_))]));
-        assert!(APPEND_ANSWER_TIMEOUT <= before.elapsed());
+        assert!(APPEND_RESPONSE_TIMEOUT <= before.elapsed());
     })
     .await;
 }
 
 /// Sends requests so many milliseconds after the start, and returns what reached the follower, and
 /// when, as (entries, commit index, ms).
-async fn arrivals(
-    seed: u64,
-    appends: &[(u64, Append)],
-    ends_at_ms: u64,
-) -> Vec<(usize, u64, u128)> {
+async fn record_arrivals(seed: u64, appends: &[(u64, TestAppendRequest)], ends_at_ms: u64) -> Vec<(usize, u64, u128)> {
     with_seed(seed, async {
         let seen = Arc::new(Mutex::new(Vec::new()));
         let list = Arc::clone(&seen);
-        let note = move |append: Append| {
+        let note = move |append: TestAppendRequest| {
             let commit = append.leader_commit.map_or(0, |id| id.index);
             list.lock().unwrap().push((append.entries.len(), commit, Instant::now()));
-            Answer::Success
+            TestAppendResponse::Success
         };
-        let fabric = Fabric::new(seed);
-        let mut route = route(&fabric, follower(Duration::ZERO, note)).await;
+        let fabric = SimNetwork::new(seed);
+        let mut route = link_to_follower(&fabric, mock_follower(Duration::ZERO, note)).await;
         // No latency: arrival time equals send time.
         fabric.set_latency(Duration::ZERO, Duration::ZERO);
         let start = Instant::now();
@@ -248,30 +241,30 @@ async fn arrivals(
             append
         });
         let end = stream::once(at(ends_at_ms)).filter_map(|()| std::future::ready(None));
-        let answers = route.stream_append(Box::pin(input.chain(end)), option()).await.unwrap();
-        let answers: Vec<_> = answers.collect().await;
+        let responses = route.stream_append(Box::pin(input.chain(end)), rpc_option()).await.unwrap();
+        let responses: Vec<_> = responses.collect().await;
         let seen = seen.lock().unwrap();
-        assert_eq!(answers.len(), seen.len(), "each that left is answered, no other is");
-        assert!(answers.iter().all(|answer| matches!(answer, Ok(Ok(_)))), "{answers:?}");
+        assert_eq!(responses.len(), seen.len(), "each that left is answered, no other is");
+        assert!(responses.iter().all(|response| matches!(response, Ok(Ok(_)))), "{responses:?}");
         seen.iter().map(|(n, commit, when)| (*n, *commit, (*when - start).as_millis())).collect()
     })
     .await
 }
 
-fn committed(index: u64, append: Append) -> Append {
-    Append { leader_commit: Some(id(index)), ..append }
+fn with_leader_commit(index: u64, append: TestAppendRequest) -> TestAppendRequest {
+    TestAppendRequest { leader_commit: Some(log_id_at(index)), ..append }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_goes_with_the_next_entry() {
+async fn commit_index_is_piggybacked_on_the_next_entry() {
     let appends = [
-        (0, committed(6, append(7, Some(1)))),
-        (2, committed(7, append(8, None))),
-        (4, committed(7, append(8, Some(1)))),
-        (5, committed(8, append(9, None))),
-        (6, committed(8, append(9, Some(1)))),
+        (0, with_leader_commit(6, append_request(7, Some(1)))),
+        (2, with_leader_commit(7, append_request(8, None))),
+        (4, with_leader_commit(7, append_request(8, Some(1)))),
+        (5, with_leader_commit(8, append_request(9, None))),
+        (6, with_leader_commit(8, append_request(9, Some(1)))),
     ];
-    let arrived = arrivals(13, &appends, 100).await;
+    let arrived = record_arrivals(13, &appends, 100).await;
     let expected = [(1, 6), (1, 7), (1, 8)];
     assert_eq!(arrived.iter().map(|(n, at, _)| (*n, *at)).collect::<Vec<_>>(), expected);
     // The hold does not delay the entry.
@@ -279,14 +272,14 @@ async fn a_commit_goes_with_the_next_entry() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_that_nothing_follows_leaves_by_itself() {
+async fn commit_index_is_sent_alone_if_no_entry_follows() {
     let appends = [
-        (0, committed(6, append(7, Some(1)))),
-        (10, committed(6, append(8, None))),
-        (13, committed(7, append(8, None))),
-        (40, committed(8, append(8, None))),
+        (0, with_leader_commit(6, append_request(7, Some(1)))),
+        (10, with_leader_commit(6, append_request(8, None))),
+        (13, with_leader_commit(7, append_request(8, None))),
+        (40, with_leader_commit(8, append_request(8, None))),
     ];
-    let arrived = arrivals(14, &appends, 42).await;
+    let arrived = record_arrivals(14, &appends, 42).await;
     let commits: Vec<_> = arrived.iter().map(|(n, at, _)| (*n, *at)).collect();
     assert_eq!(commits, [(1, 6), (0, 7), (0, 8)], "the newest stands for those before it");
     let hold_ms = COMMIT_HOLD.as_millis();
@@ -298,72 +291,72 @@ async fn a_commit_that_nothing_follows_leaves_by_itself() {
 
 /// openraft counts the empty message as soon as the entries before it are answered.
 #[tokio::test(start_paused = true)]
-async fn a_message_counts_only_once_it_is_answered_itself() {
+async fn heartbeat_counts_as_acknowledged_only_by_its_own_response() {
     with_seed(10, async {
-        let handle: Handler = Arc::new(|incoming| {
-            let (_, append) = decode_request::<Append>(incoming.body).unwrap();
+        let handle: PeerRequestHandler = Arc::new(|incoming| {
+            let (_, append) = decode_request::<TestAppendRequest>(incoming.body).unwrap();
             let delay_ms = if append.entries.is_empty() { 3_600_000 } else { 500 };
             Box::pin(async move {
                 sleep(Duration::from_millis(delay_ms)).await;
-                Ok(encode_answer(&Answer::Success))
+                Ok(encode_response(&TestAppendResponse::Success))
             })
         });
-        let mut route = route(&Fabric::new(10), handle).await;
-        let support = route.network.support().clone();
-        let vote = super::super::types::vote(&leader_vote());
+        let mut route = link_to_follower(&SimNetwork::new(10), handle).await;
+        let support = route.network.ack_times().clone();
+        let vote = super::super::types::from_raft_vote(&leader_vote());
         let began = support.now();
         let empty = stream::once(async {
             sleep(Duration::from_millis(450)).await;
-            append(8, None)
+            append_request(8, None)
         });
-        let input = Box::pin(stream::iter([append(7, Some(1))]).chain(empty));
-        let mut answers = route.stream_append(input, option()).await.unwrap();
-        assert_eq!(answers.next().await.unwrap().unwrap().unwrap(), Some(id(7)));
+        let input = Box::pin(stream::iter([append_request(7, Some(1))]).chain(empty));
+        let mut responses = route.stream_append(input, rpc_option()).await.unwrap();
+        assert_eq!(responses.next().await.unwrap().unwrap().unwrap(), Some(log_id_at(7)));
         assert!(500 <= began.at.elapsed().as_millis());
-        let followed = support.newest(FOLLOWER, vote).expect("it took the entry");
+        let followed = support.newest_ack(FOLLOWER, vote).expect("it took the entry");
         assert!(began < followed);
         assert_eq!(followed.at, began.at, "the entry left at once");
-        assert!(answers.next().await.unwrap().is_err(), "the empty message is never answered");
-        assert_eq!(support.newest(FOLLOWER, vote), Some(followed));
-        let above = Vote { term: Term { number: 6, leader: LEADER }, committed: true };
-        assert_eq!(support.newest(FOLLOWER, above), None, "nobody heard of that");
+        assert!(responses.next().await.unwrap().is_err(), "the empty message is never answered");
+        assert_eq!(support.newest_ack(FOLLOWER, vote), Some(followed));
+        let above = Vote { term: LeaderTerm { number: 6, leader: LEADER }, committed: true };
+        assert_eq!(support.newest_ack(FOLLOWER, above), None, "nobody heard of that");
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_refuses_does_not_follow() {
+async fn higher_vote_response_is_not_an_acknowledgement() {
     with_seed(11, async {
-        let above = raft_vote(Vote { term: Term { number: 6, leader: FOLLOWER }, committed: true });
-        let refuse = follower(Duration::ZERO, move |_| Answer::HigherVote(above));
-        let mut route = route(&Fabric::new(11), refuse).await;
-        let answers = collect(&mut route, vec![append(1, None)]).await;
-        assert!(matches!(&answers[..], [Ok(Err(StreamAppendError::HigherVote(_)))]), "{answers:?}");
-        let vote = super::super::types::vote(&leader_vote());
-        assert_eq!(route.network.support().newest(FOLLOWER, vote), None);
+        let above = to_raft_vote(Vote { term: LeaderTerm { number: 6, leader: FOLLOWER }, committed: true });
+        let refuse = mock_follower(Duration::ZERO, move |_| TestAppendResponse::HigherVote(above));
+        let mut route = link_to_follower(&SimNetwork::new(11), refuse).await;
+        let responses = stream_appends(&mut route, vec![append_request(1, None)]).await;
+        assert!(matches!(&responses[..], [Ok(Err(StreamAppendError::HigherVote(_)))]), "{responses:?}");
+        let vote = super::super::types::from_raft_vote(&leader_vote());
+        assert_eq!(route.network.ack_times().newest_ack(FOLLOWER, vote), None);
     })
     .await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_broken_connection_is_lost_and_none_is_unreachable() {
+async fn broken_connection_is_a_network_error_and_a_missing_one_unreachable() {
     with_seed(6, async {
-        let fabric = Fabric::new(6);
-        let never = follower(Duration::from_secs(3600), |_| Answer::Success);
-        let mut route = route(&fabric, never).await;
+        let fabric = SimNetwork::new(6);
+        let never = mock_follower(Duration::from_secs(3600), |_| TestAppendResponse::Success);
+        let mut route = link_to_follower(&fabric, never).await;
         let crash = async {
             sleep(Duration::from_millis(50)).await;
-            fabric.crash("h2");
+            fabric.crash_host("h2");
         };
-        let (answers, ()) = tokio::join!(collect(&mut route, vec![append(1, Some(1))]), crash);
-        assert!(matches!(&answers[..], [Err(RPCError::Network(_))]));
-        let answers = collect(&mut route, vec![append(1, Some(1))]).await;
-        assert!(matches!(&answers[..], [Err(RPCError::Unreachable(_))]));
+        let (responses, ()) = tokio::join!(stream_appends(&mut route, vec![append_request(1, Some(1))]), crash);
+        assert!(matches!(&responses[..], [Err(RPCError::Network(_))]));
+        let responses = stream_appends(&mut route, vec![append_request(1, Some(1))]).await;
+        assert!(matches!(&responses[..], [Err(RPCError::Unreachable(_))]));
         let vote = VoteRequest::new(leader_vote(), None);
-        let voted = route.pre_vote(vote, option()).await;
+        let voted = route.pre_vote(vote, rpc_option()).await;
         assert!(matches!(voted, Err(RPCError::Unreachable(_))));
-        let mut stranger = route.network.route(ReplicaId::new(NodeId(7), 1));
-        let voted = stranger.vote(VoteRequest::new(leader_vote(), None), option()).await;
+        let mut stranger = route.network.link_to(ReplicaId::new(NodeId(7), 1));
+        let voted = stranger.vote(VoteRequest::new(leader_vote(), None), rpc_option()).await;
         assert!(matches!(voted, Err(RPCError::Unreachable(_))));
     })
     .await;
@@ -372,22 +365,22 @@ async fn a_broken_connection_is_lost_and_none_is_unreachable() {
 #[tokio::test(start_paused = true)]
 async fn votes_and_transfers_reach_the_other_end() {
     with_seed(7, async {
-        let handle: Handler = Arc::new(|incoming| {
-            let answer = if incoming.kind == Kind::TransferLeader {
-                Err(Refused::new(Reason::Halted, "halted"))
+        let handle: PeerRequestHandler = Arc::new(|incoming| {
+            let response = if incoming.kind == PeerRequestKind::TransferLeader {
+                Err(PeerRequestRefusal::new(PeerRefusalReason::Halted, "halted"))
             } else {
-                let (_, vote) = decode_request::<VoteRequest<Types>>(incoming.body).unwrap();
-                let granted = incoming.kind == Kind::PreVote;
-                Ok(encode_answer(&VoteResponse::<Types>::new(vote.vote, None, granted)))
+                let (_, vote) = decode_request::<VoteRequest<OpenraftTypeConfig>>(incoming.body).unwrap();
+                let granted = incoming.kind == PeerRequestKind::PreVote;
+                Ok(encode_response(&VoteResponse::<OpenraftTypeConfig>::new(vote.vote, None, granted)))
             };
-            Box::pin(std::future::ready(answer))
+            Box::pin(std::future::ready(response))
         });
-        let mut route = route(&Fabric::new(7), handle).await;
-        let vote = || VoteRequest::new(leader_vote(), Some(id(3)));
-        assert!(!route.vote(vote(), option()).await.unwrap().vote_granted);
-        assert!(route.pre_vote(vote(), option()).await.unwrap().vote_granted);
+        let mut route = link_to_follower(&SimNetwork::new(7), handle).await;
+        let vote = || VoteRequest::new(leader_vote(), Some(log_id_at(3)));
+        assert!(!route.vote(vote(), rpc_option()).await.unwrap().vote_granted);
+        assert!(route.pre_vote(vote(), rpc_option()).await.unwrap().vote_granted);
         let transfer = TransferLeaderRequest::new(leader_vote(), FOLLOWER.0, None);
-        let refused = route.transfer_leader(transfer, option()).await;
+        let refused = route.transfer_leader(transfer, rpc_option()).await;
         assert!(matches!(refused, Err(RPCError::Unreachable(_))));
     })
     .await;
@@ -397,5 +390,5 @@ async fn votes_and_transfers_reach_the_other_end() {
 fn messages_for_a_replica_that_is_gone_are_refused() {
     assert_eq!(check_target(FOLLOWER, FOLLOWER), Ok(()));
     let refused = check_target(ReplicaId::new(NodeId(2), 2), FOLLOWER).unwrap_err();
-    assert_eq!(refused.reason, Reason::NoReplica);
+    assert_eq!(refused.reason, PeerRefusalReason::NoReplica);
 }

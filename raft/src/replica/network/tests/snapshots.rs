@@ -1,26 +1,25 @@
 //! Sending snapshots to a follower.
 
-use steadfast_codec::Format;
+use steadfast_codec::FieldFormat;
 
 use super::*;
 use crate::replica::rpc;
-use crate::replica::rpc::Rpc;
-use crate::replica::rpc::messages::{SnapshotBegin, SnapshotChunk, SnapshotFinish};
-use crate::snapshot::{Manifest, SnapshotError, SnapshotReader, SnapshotWriter, Snapshots, Thread};
+use crate::replica::rpc::RaftWireFormat;
+use crate::replica::rpc::messages::{SnapshotBeginRequest, SnapshotChunkRequest, SnapshotFinishRequest};
+use crate::snapshot::{DiskThread, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore, SnapshotWriter};
 
-/// A snapshot whose chunks contain their numbers.
 #[derive(Clone, Debug)]
-struct Numbers {
-    manifest: Manifest,
+struct NumberedChunksSnapshot {
+    manifest: SnapshotManifest,
     damaged: bool,
 }
 
-impl SnapshotReader for Numbers {
-    fn manifest(&self) -> &Manifest {
+impl SnapshotReader for NumberedChunksSnapshot {
+    fn manifest(&self) -> &SnapshotManifest {
         &self.manifest
     }
 
-    fn chunk(&mut self, number: u64) -> Result<Bytes, SnapshotError> {
+    fn read_chunk(&mut self, number: u64) -> Result<Bytes, SnapshotError> {
         let (group, position) = (self.manifest.group, self.manifest.position);
         match self.damaged && number == 5 {
             true => Err(SnapshotError::Damaged { group, position, what: "for the test".into() }),
@@ -30,12 +29,12 @@ impl SnapshotReader for Numbers {
 }
 
 /// A store that holds just this one.
-impl Snapshots for Numbers {
-    fn thread(&self) -> Thread {
-        Thread::Runtime
+impl SnapshotStore for NumberedChunksSnapshot {
+    fn blocking_thread(&self) -> DiskThread {
+        DiskThread::Runtime
     }
 
-    fn clean(&self) -> std::io::Result<()> {
+    fn remove_unpublished(&self) -> std::io::Result<()> {
         unreachable!("sending only reads")
     }
 
@@ -43,19 +42,11 @@ impl Snapshots for Numbers {
         unreachable!("sending only reads")
     }
 
-    fn write(
-        &self,
-        _group: GroupId,
-        _position: LogPosition,
-    ) -> std::io::Result<Box<dyn SnapshotWriter>> {
+    fn create_writer(&self, _group: GroupId, _position: LogPosition) -> std::io::Result<Box<dyn SnapshotWriter>> {
         unreachable!("sending only reads")
     }
 
-    fn read(
-        &self,
-        group: GroupId,
-        position: LogPosition,
-    ) -> Result<Box<dyn SnapshotReader>, SnapshotError> {
+    fn open_reader(&self, group: GroupId, position: LogPosition) -> Result<Box<dyn SnapshotReader>, SnapshotError> {
         assert_eq!((group, position), (self.manifest.group, self.manifest.position));
         Ok(Box::new(self.clone()))
     }
@@ -65,45 +56,44 @@ impl Snapshots for Numbers {
     }
 }
 
-fn snapshot(damaged: bool) -> SnapshotOf<Types, SnapshotData> {
+fn test_snapshot(damaged: bool) -> SnapshotOf<OpenraftTypeConfig, SnapshotData> {
     let mut membership = bytes::BytesMut::new();
-    Rpc.put(&rpc::RaftStoredMembership::default(), &mut membership);
-    let manifest = Manifest {
+    RaftWireFormat.put(&rpc::RaftStoredMembership::default(), &mut membership);
+    let manifest = SnapshotManifest {
         group: GROUP,
-        position: LogPosition { term: Term { number: 5, leader: LEADER }, index: 9 },
+        position: LogPosition { term: LeaderTerm { number: 5, leader: LEADER }, index: 9 },
         membership: membership.freeze(),
         chunks: 20,
         bytes: 160,
         hash: 1,
     };
     let meta = rpc::snapshot_meta(&manifest).unwrap();
-    let store = Numbers { manifest: manifest.clone(), damaged };
+    let store = NumberedChunksSnapshot { manifest: manifest.clone(), damaged };
     let data = SnapshotData::new(manifest, Arc::new(store));
-    SnapshotOf::<Types, SnapshotData> { meta, snapshot: data }
+    SnapshotOf::<OpenraftTypeConfig, SnapshotData> { meta, snapshot: data }
 }
 
-/// A follower that records snapshots.
-fn receiver(taken: &Arc<Mutex<Vec<String>>>) -> Handler {
+fn recording_follower(taken: &Arc<Mutex<Vec<String>>>) -> PeerRequestHandler {
     let taken = Arc::clone(taken);
     Arc::new(move |incoming| {
         let body = incoming.body;
-        let (line, answer) = if incoming.kind == Kind::SnapshotBegin {
-            let (_, begin) = decode_request::<SnapshotBegin>(body).unwrap();
-            (format!("begin {}", begin.manifest.position), encode_answer(&()))
-        } else if incoming.kind == Kind::SnapshotChunk {
-            let (_, chunk) = decode_request::<SnapshotChunk>(body).unwrap();
+        let (line, response) = if incoming.kind == PeerRequestKind::SnapshotBegin {
+            let (_, begin) = decode_request::<SnapshotBeginRequest>(body).unwrap();
+            (format!("begin {}", begin.manifest.position), encode_response(&()))
+        } else if incoming.kind == PeerRequestKind::SnapshotChunk {
+            let (_, chunk) = decode_request::<SnapshotChunkRequest>(body).unwrap();
             assert_eq!(chunk.bytes, chunk.number.to_be_bytes()[..]);
-            (format!("chunk {}", chunk.number), encode_answer(&()))
+            (format!("chunk {}", chunk.number), encode_response(&()))
         } else {
-            assert_eq!(incoming.kind, Kind::SnapshotFinish);
-            let (to, _) = decode_request::<SnapshotFinish>(body).unwrap();
-            let answer = SnapshotResponse::<Types>::new(leader_vote());
-            (format!("finish at {to}"), encode_answer(&answer))
+            assert_eq!(incoming.kind, PeerRequestKind::SnapshotFinish);
+            let (to, _) = decode_request::<SnapshotFinishRequest>(body).unwrap();
+            let response = SnapshotResponse::<OpenraftTypeConfig>::new(leader_vote());
+            (format!("finish at {to}"), encode_response(&response))
         };
         taken.lock().unwrap().push(line);
         Box::pin(async move {
             sleep(Duration::from_millis(100)).await;
-            Ok(answer)
+            Ok(response)
         })
     })
 }
@@ -112,9 +102,9 @@ fn receiver(taken: &Arc<Mutex<Vec<String>>>) -> Handler {
 async fn a_snapshot_arrives_whole_and_in_order() {
     with_seed(8, async {
         let taken = Arc::default();
-        let mut route = route(&Fabric::new(8), receiver(&taken)).await;
+        let mut route = link_to_follower(&SimNetwork::new(8), recording_follower(&taken)).await;
         let never = std::future::pending();
-        let sent = route.full_snapshot(leader_vote(), snapshot(false), never, option()).await;
+        let sent = route.full_snapshot(leader_vote(), test_snapshot(false), never, rpc_option()).await;
         assert_eq!(sent.unwrap().vote, leader_vote());
         let mut expected = vec!["begin 9@5.1".to_string()];
         expected.extend((0..20).map(|number| format!("chunk {number}")));
@@ -125,28 +115,28 @@ async fn a_snapshot_arrives_whole_and_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_is_cancelled_lost_or_unreadable() {
+async fn snapshot_transfer_fails_when_cancelled_disconnected_or_unreadable() {
     with_seed(9, async {
-        let (fabric, taken) = (Fabric::new(9), Arc::default());
-        let mut route = route(&fabric, receiver(&taken)).await;
+        let (fabric, taken) = (SimNetwork::new(9), Arc::default());
+        let mut route = link_to_follower(&fabric, recording_follower(&taken)).await;
         let cancel = async {
             sleep(Duration::from_millis(250)).await;
             ReplicationClosed::new("for the test")
         };
-        let sent = route.full_snapshot(leader_vote(), snapshot(false), cancel, option()).await;
+        let sent = route.full_snapshot(leader_vote(), test_snapshot(false), cancel, rpc_option()).await;
         assert!(matches!(sent, Err(StreamingError::Closed(_))));
         assert!(taken.lock().unwrap().len() < 20);
         let never = || std::future::pending();
-        let sent = route.full_snapshot(leader_vote(), snapshot(true), never(), option()).await;
+        let sent = route.full_snapshot(leader_vote(), test_snapshot(true), never(), rpc_option()).await;
         assert!(matches!(sent, Err(StreamingError::Unreachable(_))));
         let crash = async {
             sleep(Duration::from_millis(250)).await;
-            fabric.crash("h2");
+            fabric.crash_host("h2");
         };
-        let sending = route.full_snapshot(leader_vote(), snapshot(false), never(), option());
+        let sending = route.full_snapshot(leader_vote(), test_snapshot(false), never(), rpc_option());
         let (sent, ()) = tokio::join!(sending, crash);
         assert!(matches!(sent, Err(StreamingError::Network(_))), "{sent:?}");
-        let sent = route.full_snapshot(leader_vote(), snapshot(false), never(), option()).await;
+        let sent = route.full_snapshot(leader_vote(), test_snapshot(false), never(), rpc_option()).await;
         assert!(matches!(sent, Err(StreamingError::Unreachable(_))), "{sent:?}");
     })
     .await;

@@ -17,70 +17,69 @@ use std::fmt::{self, Write};
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use steadfast_codec::types::{GroupId, ShardId};
-use steadfast_codec::{DecodeError, Source, limits};
-use steadfast_state::keyspace::event::{Event, KEYEVENT_PREFIX, KEYSPACE_PREFIX};
+use steadfast_codec::{ByteSource, DecodeError, limits};
+use steadfast_state::keyspace::event::{KEYEVENT_PREFIX, KEYSPACE_PREFIX, KeyEvent};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Channels, Interest};
+use super::{PubSubBroker, SubscriptionKind};
 use crate::service::Node;
-use crate::service::watch::{Item, Watch};
+use crate::service::watch::{PrefixWatch, WatchItem};
 use crate::sys::runtime::watch;
-use crate::transport::frame::{Kind, Refused};
-use crate::transport::peer::Peer;
+use crate::transport::frame::{PeerRequestKind, PeerRequestRefusal};
+use crate::transport::peer::PeerHandle;
 
 mod names;
 
 #[derive(Debug, Default)]
-pub(super) struct Notifications {
-    setting: watch::Sender<Setting>,
-    is_watching: watch::Sender<bool>,
+pub(super) struct KeyspaceNotifications {
+    setting: watch::FifoWatchSender<VersionedNotifyFlags>,
+    is_watching: watch::FifoWatchSender<bool>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Setting {
+struct VersionedNotifyFlags {
     /// At least the wall clock when it was made. 0: it was never set.
     version: u64,
     flags: NotifyFlags,
 }
 
-impl Setting {
+impl VersionedNotifyFlags {
     fn encode(self) -> Bytes {
         [&self.version.to_be_bytes(), self.flags.to_string().as_bytes()].concat().into()
     }
 
     fn decode(mut body: Bytes) -> Result<Self, DecodeError> {
         let version = body.read()?;
-        let flags =
-            NotifyFlags::parse(&body).map_err(|error| DecodeError::Invalid(error.to_string()))?;
+        let flags = NotifyFlags::parse(&body).map_err(|error| DecodeError::Invalid(error.to_string()))?;
         Ok(Self { version, flags })
     }
 }
 
-impl Notifications {
-    fn setting(&self) -> Setting {
+impl KeyspaceNotifications {
+    fn setting(&self) -> VersionedNotifyFlags {
         *self.setting.borrow()
     }
 
-    async fn until(&self, holds: impl FnMut(&Setting) -> bool) {
+    async fn wait_for_setting(&self, holds: impl FnMut(&VersionedNotifyFlags) -> bool) {
         self.setting.subscribe().wait_for(holds).await.expect("the sender is borrowed");
     }
 
     /// Waits until notifications are off, and says so before they can be switched on again.
-    async fn until_off(&self) {
+    async fn wait_until_disabled(&self) {
         loop {
-            self.until(|setting| !setting.flags.is_on()).await;
+            self.wait_for_setting(|setting| !setting.flags.is_enabled()).await;
             let setting = self.setting.borrow();
-            if !setting.flags.is_on() {
+            if !setting.flags.is_enabled() {
                 self.is_watching.send_replace(false);
                 return;
             }
         }
     }
 
-    /// Takes a setting over unless it has a newer one, and waits until it is in effect.
-    async fn adopt(&self, setting: Setting) {
+    /// Adopts a setting unless it has a newer one, and waits until it is in effect.
+    async fn adopt_setting(&self, setting: VersionedNotifyFlags) {
         self.setting.send_modify(|current| *current = setting.max(*current));
-        let (is_on, mut is_watching) = (self.setting().flags.is_on(), self.is_watching.subscribe());
+        let (is_on, mut is_watching) = (self.setting().flags.is_enabled(), self.is_watching.subscribe());
         let in_effect = is_watching.wait_for(|is_watching| *is_watching == is_on);
         if timeout(limits::NOTIFY_SETTING_TIMEOUT, in_effect).await.is_err() {
             tracing::debug!("notify-keyspace-events is not in effect yet");
@@ -89,7 +88,6 @@ impl Notifications {
 }
 
 impl Node {
-    /// Returns `notify-keyspace-events`.
     pub fn notify_flags(&self) -> NotifyFlags {
         self.inner.channels.notifications.setting().flags
     }
@@ -98,27 +96,27 @@ impl Node {
     pub async fn set_notify_flags(&self, flags: NotifyFlags) {
         let notifications = &self.inner.channels.notifications;
         let version = self.wall_ms().max(notifications.setting().version.saturating_add(1));
-        let setting = Setting { version, flags };
-        join(notifications.adopt(setting), self.inner.channels.send_setting(setting)).await;
+        let setting = VersionedNotifyFlags { version, flags };
+        join(notifications.adopt_setting(setting), self.inner.channels.broadcast_notify_flags(setting)).await;
     }
 }
 
 /// Spreads the setting and publishes notifications, until the node stops.
-pub(super) async fn run(channels: &Channels) {
+pub(super) async fn run_keyspace_notifier(channels: &PubSubBroker) {
     let notifications = &channels.notifications;
     let spread = async {
-        notifications.until(|setting| setting.version != 0).await;
+        notifications.wait_for_setting(|setting| setting.version != 0).await;
         loop {
             sleep(limits::EXCHANGE_INTERVAL).await;
-            channels.send_setting(notifications.setting()).await;
+            channels.broadcast_notify_flags(notifications.setting()).await;
         }
     };
     let publish = async {
         loop {
-            notifications.until(|setting| setting.flags.is_on()).await;
+            notifications.wait_for_setting(|setting| setting.flags.is_enabled()).await;
             tokio::select! {
                 biased;
-                () = notifications.until_off() => {}
+                () = notifications.wait_until_disabled() => {}
                 () = channels.notify_all_shards() => {}
             }
             notifications.is_watching.send_replace(false);
@@ -127,22 +125,20 @@ pub(super) async fn run(channels: &Channels) {
     join(spread, publish).await;
 }
 
-impl Channels {
-    async fn send_setting(&self, setting: Setting) {
-        let send = |peer: Peer| async move {
-            let sent = peer.request(Kind::NotifyFlags, GroupId::default(), setting.encode());
-            let answer = async { sent.ok()?.await.ok() };
-            if !matches!(timeout(limits::NOTIFY_SETTING_TIMEOUT, answer).await, Ok(Some(_))) {
-                tracing::debug!(node = %peer.node(), "notify-keyspace-events will be sent again");
+impl PubSubBroker {
+    async fn broadcast_notify_flags(&self, setting: VersionedNotifyFlags) {
+        let send = |peer: PeerHandle| async move {
+            let sent = peer.request(PeerRequestKind::NotifyFlags, GroupId::default(), setting.encode());
+            let response = async { sent.ok()?.await.ok() };
+            if !matches!(timeout(limits::NOTIFY_SETTING_TIMEOUT, response).await, Ok(Some(_))) {
+                tracing::debug!(node = %peer.node_id(), "notify-keyspace-events will be sent again");
             }
         };
-        join_all(self.ctx.transport().peers().into_iter().filter(super::knows_channels).map(send))
-            .await;
+        join_all(self.ctx.transport().peers().into_iter().filter(super::supports_pubsub).map(send)).await;
     }
 
-    /// Takes the setting from another node.
-    pub(crate) async fn handle_notify_flags(&self, body: Bytes) -> Result<Bytes, Refused> {
-        self.notifications.adopt(Setting::decode(body)?).await;
+    pub(crate) async fn handle_notify_flags(&self, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
+        self.notifications.adopt_setting(VersionedNotifyFlags::decode(body)?).await;
         Ok(Bytes::new())
     }
 
@@ -154,16 +150,16 @@ impl Channels {
         let watches = join_all(shards.iter().map(|shard| self.watch_shard(*shard))).await;
         self.notifications.is_watching.send_replace(true);
         let each = shards.into_iter().zip(watches);
-        join_all(each.map(|(shard, watch)| self.notify_shard(shard, watch))).await;
+        join_all(each.map(|(shard, watch)| self.publish_shard_events(shard, watch))).await;
     }
 
-    async fn watch_shard(&self, shard: ShardId) -> Option<Watch> {
+    async fn watch_shard(&self, shard: ShardId) -> Option<PrefixWatch> {
         let deadline = Instant::now() + limits::READ_TIMEOUT_DEFAULT;
-        let opened = Watch::open(&self.feed, &[shard], Bytes::new(), deadline).await;
+        let opened = PrefixWatch::open(&self.feed, &[shard], Bytes::new(), deadline).await;
         opened.inspect_err(|error| tracing::debug!(%error, "notifications cannot begin yet")).ok()
     }
 
-    async fn notify_shard(&self, shard: ShardId, mut watch: Option<Watch>) {
+    async fn publish_shard_events(&self, shard: ShardId, mut watch: Option<PrefixWatch>) {
         // Nobody else would learn of a gap: the protocol has no message for it.
         let mut warned: Option<Instant> = None;
         loop {
@@ -173,41 +169,41 @@ impl Channels {
                 continue;
             };
             match open.next().await {
-                Ok(Some(Item::Event(_, event))) => self.notify(&event),
-                Ok(Some(Item::Gap(_)))
+                Ok(Some(WatchItem::Event(_, event))) => self.publish_keyspace_event(&event),
+                Ok(Some(WatchItem::Gap(_)))
                     if warned.is_none_or(|at| limits::NOTIFY_WARNING_INTERVAL < at.elapsed()) =>
                 {
                     tracing::warn!(%shard, "this node fell behind: its subscribers miss keyspace notifications");
                     warned = Some(Instant::now());
                 }
-                Ok(Some(Item::Gap(_)) | None) => {}
+                Ok(Some(WatchItem::Gap(_)) | None) => {}
                 // The watch keeps its position, and catches up when the shard is back.
                 Err(_stalled) => sleep(limits::WATCH_RETRY_INTERVAL).await,
             }
         }
     }
 
-    fn notify(&self, event: &Event) {
+    fn publish_keyspace_event(&self, event: &KeyEvent) {
         let registry = &self.registry;
-        if registry.len(Interest::Channel) + registry.len(Interest::Pattern) == 0 {
+        if registry.name_count(SubscriptionKind::Channel) + registry.name_count(SubscriptionKind::Pattern) == 0 {
             return;
         }
         let (flags, key) = (self.notifications.setting().flags, event.key.as_bytes());
-        for (_, name) in names::of(event).filter(|(class, _)| flags.has(*class)) {
-            if flags.has(b'K') {
-                self.deliver(Interest::Channel, &[KEYSPACE_PREFIX, key].concat(), name.as_bytes());
+        for (_, name) in names::notifications_for(event).filter(|(class, _)| flags.has_flag(*class)) {
+            if flags.has_flag(b'K') {
+                self.deliver_locally(SubscriptionKind::Channel, &[KEYSPACE_PREFIX, key].concat(), name.as_bytes());
             }
-            if flags.has(b'E') {
-                self.deliver(Interest::Channel, &[KEYEVENT_PREFIX, name.as_bytes()].concat(), key);
+            if flags.has_flag(b'E') {
+                self.deliver_locally(SubscriptionKind::Channel, &[KEYEVENT_PREFIX, name.as_bytes()].concat(), key);
             }
         }
     }
 }
 
 /// The letters by their bits, in the order in which Redis prints them.
-const LETTERS: &[u8] = b"g$lshzxetdnKE";
+const FLAG_LETTERS: &[u8] = b"g$lshzxetdnKE";
 /// The bits that `A` stands for: all classes but `n`.
-const ALL: u16 = (1 << 10) - 1;
+const ALL_CLASSES: u16 = (1 << 10) - 1;
 
 /// Which notifications are published. By default none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -216,37 +212,35 @@ pub struct NotifyFlags(u16);
 /// A letter that is unknown, or `m`: reads are not in the feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the event class '{}' is not supported; use letters of 'Ag$lshzxetdnKE'", .0.escape_ascii())]
-pub struct BadFlag(u8);
+pub struct UnknownNotifyFlag(u8);
 
 impl NotifyFlags {
-    /// Reads the letters.
-    pub fn parse(letters: &[u8]) -> Result<Self, BadFlag> {
-        let add =
-            |Self(flags), letter: &u8| Ok(Self(flags | bits(*letter).ok_or(BadFlag(*letter))?));
+    pub fn parse(letters: &[u8]) -> Result<Self, UnknownNotifyFlag> {
+        let add = |Self(flags), letter: &u8| Ok(Self(flags | flag_bits(*letter).ok_or(UnknownNotifyFlag(*letter))?));
         letters.iter().try_fold(Self::default(), add)
     }
 
-    fn has(self, letter: u8) -> bool {
-        bits(letter).is_some_and(|bits| self.0 & bits == bits)
+    fn has_flag(self, letter: u8) -> bool {
+        flag_bits(letter).is_some_and(|bits| self.0 & bits == bits)
     }
 
     /// Whether anything is published: that takes a kind of channel and a class.
-    fn is_on(self) -> bool {
-        (self.has(b'K') || self.has(b'E')) && (self.0 & ALL != 0 || self.has(b'n'))
+    fn is_enabled(self) -> bool {
+        (self.has_flag(b'K') || self.has_flag(b'E')) && (self.0 & ALL_CLASSES != 0 || self.has_flag(b'n'))
     }
 }
 
-fn bits(letter: u8) -> Option<u16> {
+fn flag_bits(letter: u8) -> Option<u16> {
     match letter {
-        b'A' => Some(ALL),
-        _ => LETTERS.iter().position(|it| *it == letter).map(|at| 1 << at),
+        b'A' => Some(ALL_CLASSES),
+        _ => FLAG_LETTERS.iter().position(|it| *it == letter).map(|at| 1 << at),
     }
 }
 
 impl fmt::Display for NotifyFlags {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let letters = if self.has(b'A') { b"AnKE" } else { LETTERS };
-        letters.iter().filter(|it| self.has(**it)).try_for_each(|it| f.write_char(char::from(*it)))
+        let letters = if self.has_flag(b'A') { b"AnKE" } else { FLAG_LETTERS };
+        letters.iter().filter(|it| self.has_flag(**it)).try_for_each(|it| f.write_char(char::from(*it)))
     }
 }
 
@@ -260,13 +254,13 @@ mod tests {
 
     #[test]
     fn notification_settings_round_trip_or_are_refused() {
-        let setting = Setting { version: 2, flags: NotifyFlags::parse(b"Ex").unwrap() };
+        let setting = VersionedNotifyFlags { version: 2, flags: NotifyFlags::parse(b"Ex").unwrap() };
         assert_eq!(setting.encode(), b"\0\0\0\0\0\0\0\x02xE"[..]);
         let mut random = StdRng::seed_from_u64(1);
         for length in (0..20).cycle().take(2_000) {
             let letter = |_| *b"AKEg$lshzxetdnm\xff".choose(&mut random).unwrap();
-            if let Ok(setting) = Setting::decode((0..length).map(letter).collect()) {
-                assert_eq!(Setting::decode(setting.encode()), Ok(setting));
+            if let Ok(setting) = VersionedNotifyFlags::decode((0..length).map(letter).collect()) {
+                assert_eq!(VersionedNotifyFlags::decode(setting.encode()), Ok(setting));
             }
         }
     }

@@ -2,42 +2,40 @@
 
 use std::borrow::Cow;
 
-use steadfast_state::keyspace::event::{Effect, Event, FIELD_EXPIRY};
+use steadfast_state::keyspace::event::{FIELD_EXPIRY, KeyEffect, KeyEvent};
 
-type Name = (u8, Cow<'static, str>);
+type ClassAndEventName = (u8, Cow<'static, str>);
 
 /// Returns the notifications of an event, in order.
-pub(super) fn of(event: &Event) -> impl Iterator<Item = Name> {
+pub(super) fn notifications_for(event: &KeyEvent) -> impl Iterator<Item = ClassAndEventName> {
     let operation = &*event.operation;
     let names = match event.effect {
-        Effect::Put { created, new_deadline } => {
+        KeyEffect::Put { created, new_deadline } => {
             let takes_ttl = matches!(operation, "SET" | "SETEX" | "PSETEX" | "INCRBY");
             [
                 created.then(|| (b'n', "new".into())),
-                of_write(operation, new_deadline),
+                write_notification(operation, new_deadline),
                 (takes_ttl && new_deadline).then(|| (b'g', "expire".into())),
             ]
         }
-        Effect::Deleted if operation.starts_with("RENAME") => only(b'g', "rename_from"),
-        Effect::Deleted => only(b'g', "del"),
-        Effect::Evicted => only(b'e', "evicted"),
-        Effect::Expired if operation != FIELD_EXPIRY => only(b'x', "expired"),
-        Effect::Emptied | Effect::Expired => {
-            [of_write(operation, false), Some((b'g', "del".into())), None]
+        KeyEffect::Deleted if operation.starts_with("RENAME") => single_notification(b'g', "rename_from"),
+        KeyEffect::Deleted => single_notification(b'g', "del"),
+        KeyEffect::Evicted => single_notification(b'e', "evicted"),
+        KeyEffect::Expired if operation != FIELD_EXPIRY => single_notification(b'x', "expired"),
+        KeyEffect::Emptied | KeyEffect::Expired => {
+            [write_notification(operation, false), Some((b'g', "del".into())), None]
         }
     };
     names.into_iter().flatten()
 }
 
-fn only(class: u8, name: &'static str) -> [Option<Name>; 3] {
+fn single_notification(class: u8, name: &'static str) -> [Option<ClassAndEventName>; 3] {
     [Some((class, name.into())), None, None]
 }
 
-fn of_write(operation: &str, new_deadline: bool) -> Option<Name> {
+fn write_notification(operation: &str, new_deadline: bool) -> Option<ClassAndEventName> {
     let (class, name) = match operation {
-        "SET" | "SETNX" | "SETEX" | "PSETEX" | "GETSET" | "MSET" | "MSETNX" | "BITOP" => {
-            (b'$', "set")
-        }
+        "SET" | "SETNX" | "SETEX" | "PSETEX" | "GETSET" | "MSET" | "MSETNX" | "BITOP" => (b'$', "set"),
         "INCR" | "DECR" | "INCRBY" | "DECRBY" => (b'$', "incrby"),
         "SETBIT" | "BITFIELD" => (b'$', "setbit"),
         "PFADD" | "PFMERGE" => (b'$', "pfadd"),
@@ -55,13 +53,13 @@ fn of_write(operation: &str, new_deadline: bool) -> Option<Name> {
         "ZINCRBY" => (b'z', "zincr"),
         "GEOADD" => (b'z', "zadd"),
         "XREADGROUP" | "XUNREAD" | "XACK" | "XCLAIM" | "XAUTOCLAIM" => return None,
-        _ => return Some((class(operation), operation.to_ascii_lowercase().into())),
+        _ => return Some((event_class_of_command(operation), operation.to_ascii_lowercase().into())),
     };
     Some((class, name.into()))
 }
 
 /// Redis begins the names of commands with the letter of their type.
-fn class(operation: &str) -> u8 {
+fn event_class_of_command(operation: &str) -> u8 {
     match operation.as_bytes() {
         of_module if of_module.contains(&b'.') => b'd',
         b"APPEND" | b"SETRANGE" | b"INCRBYFLOAT" => b'$',
@@ -84,14 +82,12 @@ mod tests {
     fn notifications_of_removals_have_their_classes() {
         let names = |effect, operation: &'static str| {
             let key = Key::try_from(bytes::Bytes::from("k")).unwrap();
-            let event = Event { key, effect, operation: operation.into(), revision: Revision(1) };
-            of(&event)
-                .map(|(class, name)| format!("{} {name}", char::from(class)))
-                .collect::<Vec<_>>()
+            let event = KeyEvent { key, effect, operation: operation.into(), revision: Revision(1) };
+            notifications_for(&event).map(|(class, name)| format!("{} {name}", char::from(class))).collect::<Vec<_>>()
         };
-        assert_eq!(names(Effect::Evicted, ""), ["e evicted"]);
-        assert_eq!(names(Effect::Expired, ""), ["x expired"]);
-        assert_eq!(names(Effect::Expired, FIELD_EXPIRY), ["h hexpired", "g del"]);
-        assert_eq!(names(Effect::Emptied, "RPOP"), ["l rpop", "g del"]);
+        assert_eq!(names(KeyEffect::Evicted, ""), ["e evicted"]);
+        assert_eq!(names(KeyEffect::Expired, ""), ["x expired"]);
+        assert_eq!(names(KeyEffect::Expired, FIELD_EXPIRY), ["h hexpired", "g del"]);
+        assert_eq!(names(KeyEffect::Emptied, "RPOP"), ["l rpop", "g del"]);
     }
 }

@@ -5,29 +5,23 @@ use std::{fmt, io};
 
 use rand::RngExt;
 
-use super::{Machine, sync_failed, tree};
+use super::{SimDiskState, injected_sync_error, tree};
 use crate::sys::disk::DiskFile;
 
-/// A handle that one process has of one file.
 pub(super) struct SimFile {
-    machine: Arc<Mutex<Machine>>,
-    file: tree::File,
+    machine: Arc<Mutex<SimDiskState>>,
+    file: tree::SimFileRef,
     process: u64,
     locked: bool,
 }
 
 impl SimFile {
-    pub(super) fn new(
-        machine: Arc<Mutex<Machine>>,
-        file: tree::File,
-        process: u64,
-        locked: bool,
-    ) -> Self {
+    pub(super) fn new(machine: Arc<Mutex<SimDiskState>>, file: tree::SimFileRef, process: u64, locked: bool) -> Self {
         Self { machine, file, process, locked }
     }
 
     /// Locks the machine, if the process that opened the file is still the one that uses it.
-    fn machine(&self) -> io::Result<MutexGuard<'_, Machine>> {
+    fn lock_disk_state(&self) -> io::Result<MutexGuard<'_, SimDiskState>> {
         let mut machine = tree::lock(&self.machine);
         machine.check_alive()?;
         if machine.process != self.process {
@@ -37,12 +31,12 @@ impl SimFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let mut machine = self.machine()?;
-        let fails = machine.step_sync()?;
+        let mut machine = self.lock_disk_state()?;
+        let fails = machine.count_sync()?;
         let mut content = tree::lock(&self.file);
         if fails {
             content.fail_sync();
-            return Err(sync_failed());
+            return Err(injected_sync_error());
         }
         content.sync();
         Ok(())
@@ -59,27 +53,27 @@ impl Drop for SimFile {
     fn drop(&mut self) {
         let _machine = tree::lock(&self.machine);
         let mut content = tree::lock(&self.file);
-        if self.locked && content.holder == Some(self.process) {
-            content.holder = None;
+        if self.locked && content.lock_holder == Some(self.process) {
+            content.lock_holder = None;
         }
     }
 }
 
 impl DiskFile for SimFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let _machine = self.machine()?;
+        let _machine = self.lock_disk_state()?;
         Ok(tree::lock(&self.file).read_at(buffer, offset))
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let mut machine = self.machine()?;
+        let mut machine = self.lock_disk_state()?;
         let len_bytes = tree::lock(&self.file).len_bytes();
         let growth = (offset + bytes.len() as u64).saturating_sub(len_bytes);
         if !bytes.is_empty() && 0 < growth && machine.free_bytes() < growth {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let mut content = tree::lock(&self.file);
-        if let Err(error) = machine.step() {
+        if let Err(error) = machine.begin_change() {
             let written = machine.rng.random_range(0..=bytes.len());
             content.write_at(&bytes[..written], offset);
             return Err(error);
@@ -99,7 +93,7 @@ impl DiskFile for SimFile {
     }
 
     fn len_bytes(&self) -> io::Result<u64> {
-        let _machine = self.machine()?;
+        let _machine = self.lock_disk_state()?;
         Ok(tree::lock(&self.file).len_bytes())
     }
 

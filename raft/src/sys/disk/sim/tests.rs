@@ -7,57 +7,55 @@ use rand::RngExt;
 use rustix::io::Errno;
 
 use super::*;
-use crate::sys::disk::{Thread, is_full, is_short};
+use crate::sys::disk::{DiskThread, is_disk_full, is_out_of_descriptors};
 
 const ROOT: &str = "/";
 const FILE: &str = "/file";
 const SEEDS: u64 = 300;
 
-fn root() -> &'static Path {
+fn root_path() -> &'static Path {
     Path::new(ROOT)
 }
 
-fn path(name: &str) -> PathBuf {
-    root().join(name)
+fn file_path(name: &str) -> PathBuf {
+    root_path().join(name)
 }
 
 /// Returns a disk that holds `bytes`, durably, in one file.
-fn disk_with(seed: u64, bytes: &[u8]) -> (SimDisk, Box<dyn DiskFile>) {
+fn disk_with_file(seed: u64, bytes: &[u8]) -> (SimDisk, Box<dyn DiskFile>) {
     let disk = SimDisk::new(seed);
     let file = disk.create(Path::new(FILE)).unwrap();
     file.write_at(bytes, 0).unwrap();
     file.sync_all().unwrap();
-    disk.sync_dir(root()).unwrap();
+    disk.sync_dir(root_path()).unwrap();
     (disk, file)
 }
 
-fn read(disk: &SimDisk, path: impl AsRef<Path>) -> Vec<u8> {
+fn read_file(disk: &SimDisk, path: impl AsRef<Path>) -> Vec<u8> {
     let file = disk.open(path.as_ref()).unwrap();
     let mut bytes = vec![0; usize::try_from(file.len_bytes().unwrap()).unwrap()];
     assert_eq!(file.read_at(&mut bytes, 0).unwrap(), bytes.len());
     bytes
 }
 
-fn names(disk: &SimDisk) -> String {
-    let paths = disk.list(root()).unwrap();
-    let names: Vec<_> =
-        paths.iter().map(|path| path.file_name().unwrap().to_string_lossy()).collect();
+fn list_names(disk: &SimDisk) -> String {
+    let paths = disk.list(root_path()).unwrap();
+    let names: Vec<_> = paths.iter().map(|path| path.file_name().unwrap().to_string_lossy()).collect();
     names.join(" ")
 }
 
-/// Returns all results of `outcome` over many seeds.
-fn outcomes<T: Ord>(outcome: impl Fn(u64) -> T) -> BTreeSet<T> {
+fn outcomes_over_seeds<T: Ord>(outcome: impl Fn(u64) -> T) -> BTreeSet<T> {
     (0..SEEDS).map(outcome).collect()
 }
 
 #[test]
-fn each_sector_keeps_one_of_the_states_it_had() {
-    let seen = outcomes(|seed| {
-        let (disk, file) = disk_with(seed, &[1; 1024]);
+fn power_cut_leaves_each_sector_in_a_state_it_had() {
+    let seen = outcomes_over_seeds(|seed| {
+        let (disk, file) = disk_with_file(seed, &[1; 1024]);
         file.write_at(&[2; 1024], 0).unwrap();
         file.write_at(&[3; 1024], 0).unwrap();
         disk.power_cut();
-        let bytes = read(&disk, FILE);
+        let bytes = read_file(&disk, FILE);
         for sector in bytes.chunks(512) {
             assert!(sector.iter().all(|byte| *byte == sector[0]), "seed {seed}: a torn sector");
         }
@@ -68,13 +66,13 @@ fn each_sector_keeps_one_of_the_states_it_had() {
 }
 
 #[test]
-fn the_length_is_any_of_those_it_had() {
-    let seen = outcomes(|seed| {
-        let (disk, file) = disk_with(seed, &[1; 100]);
+fn power_cut_leaves_a_file_length_that_it_had() {
+    let seen = outcomes_over_seeds(|seed| {
+        let (disk, file) = disk_with_file(seed, &[1; 100]);
         file.write_at(&[2; 100], 100).unwrap();
         file.write_at(&[3; 100], 200).unwrap();
         disk.power_cut();
-        read(&disk, FILE).len()
+        read_file(&disk, FILE).len()
     });
     assert_eq!(seen, BTreeSet::from([100, 200, 300]));
 }
@@ -82,16 +80,16 @@ fn the_length_is_any_of_those_it_had() {
 /// Writes at random, syncs now and then, cuts the power and compares each sector with what it may
 /// be: the states since the last sync. A kill changes nothing of that.
 #[test]
-fn what_was_synced_never_vanishes() {
+fn synced_data_survives_power_cuts() {
     const SECTORS: usize = 24;
     for seed in 0..SEEDS {
-        let (disk, _) = disk_with(seed, &[0; SECTORS * 512]);
+        let (disk, _) = disk_with_file(seed, &[0; SECTORS * 512]);
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
         let mut allowed = vec![BTreeSet::from([0]); SECTORS];
         let mut power_was_cut = true;
         for _ in 0..5 {
             let file = disk.open(Path::new(FILE)).unwrap();
-            let bytes = read(&disk, FILE);
+            let bytes = read_file(&disk, FILE);
             for (sector, allowed) in allowed.iter_mut().enumerate() {
                 assert!(allowed.contains(&bytes[sector * 512]), "seed {seed}: sector {sector}");
                 if power_was_cut {
@@ -105,7 +103,7 @@ fn what_was_synced_never_vanishes() {
             if power_was_cut {
                 disk.power_cut();
             } else {
-                disk.kill();
+                disk.kill_process();
             }
         }
     }
@@ -132,55 +130,55 @@ fn write_or_sync(file: &dyn DiskFile, allowed: &mut [BTreeSet<u8>], rng: &mut Xo
 
 #[test]
 fn a_kill_loses_nothing_and_revokes_handles_and_locks() {
-    let (disk, file) = disk_with(1, b"durable");
+    let (disk, file) = disk_with_file(1, b"durable");
     file.write_at(b"written", 0).unwrap();
-    let lock = disk.lock(&path("lock")).unwrap();
-    disk.kill();
+    let lock = disk.lock(&file_path("lock")).unwrap();
+    disk.kill_process();
     assert!(file.write_at(b"late", 0).is_err());
     assert!(file.read_at(&mut [0; 4], 0).is_err());
     assert!(file.sync_data().is_err() && file.sync_all().is_err() && file.len_bytes().is_err());
-    assert_eq!(read(&disk, FILE), b"written");
-    let again = disk.lock(&path("lock")).unwrap();
+    assert_eq!(read_file(&disk, FILE), b"written");
+    let again = disk.lock(&file_path("lock")).unwrap();
     drop(lock);
-    let kind = disk.lock(&path("lock")).unwrap_err().kind();
+    let kind = disk.lock(&file_path("lock")).unwrap_err().kind();
     assert_eq!(kind, ErrorKind::WouldBlock, "a dead process does not free its successor's lock");
     drop(again);
-    disk.lock(&path("lock")).unwrap();
+    disk.lock(&file_path("lock")).unwrap();
 }
 
 #[test]
-fn entries_are_durable_once_their_directory_is_synced() {
-    let seen = outcomes(|seed| {
-        let (disk, _) = disk_with(seed, b"");
-        disk.create(&path("a")).unwrap().sync_all().unwrap();
-        disk.create(&path("b")).unwrap().sync_all().unwrap();
+fn directory_entries_are_durable_after_a_directory_sync() {
+    let seen = outcomes_over_seeds(|seed| {
+        let (disk, _) = disk_with_file(seed, b"");
+        disk.create(&file_path("a")).unwrap().sync_all().unwrap();
+        disk.create(&file_path("b")).unwrap().sync_all().unwrap();
         disk.power_cut();
-        names(&disk)
+        list_names(&disk)
     });
     assert_eq!(seen, BTreeSet::from(["a b file", "a file", "b file", "file"].map(String::from)));
 
-    let seen = outcomes(|seed| {
-        let (disk, _) = disk_with(seed, b"");
-        disk.create(&path("a")).unwrap();
+    let seen = outcomes_over_seeds(|seed| {
+        let (disk, _) = disk_with_file(seed, b"");
+        disk.create(&file_path("a")).unwrap();
         disk.remove_file(Path::new(FILE)).unwrap();
-        disk.sync_dir(root()).unwrap();
+        disk.sync_dir(root_path()).unwrap();
         disk.power_cut();
-        names(&disk)
+        list_names(&disk)
     });
     assert_eq!(seen, BTreeSet::from(["a".to_owned()]));
 }
 
 #[test]
-fn a_renamed_file_is_found_under_one_of_its_names() {
-    let seen = outcomes(|seed| {
-        let (disk, _) = disk_with(seed, b"old");
-        let file = disk.create(&path("tmp")).unwrap();
+fn unsynced_rename_leaves_the_file_under_one_of_its_names() {
+    let seen = outcomes_over_seeds(|seed| {
+        let (disk, _) = disk_with_file(seed, b"old");
+        let file = disk.create(&file_path("tmp")).unwrap();
         file.write_at(b"new", 0).unwrap();
         file.sync_all().unwrap();
-        disk.sync_dir(root()).unwrap();
-        disk.rename(&path("tmp"), Path::new(FILE)).unwrap();
+        disk.sync_dir(root_path()).unwrap();
+        disk.rename(&file_path("tmp"), Path::new(FILE)).unwrap();
         disk.power_cut();
-        (names(&disk), read(&disk, FILE))
+        (list_names(&disk), read_file(&disk, FILE))
     });
     let before = ("file tmp".to_owned(), b"old".to_vec());
     let after = ("file".to_owned(), b"new".to_vec());
@@ -189,59 +187,59 @@ fn a_renamed_file_is_found_under_one_of_its_names() {
 
 #[test]
 fn changes_that_share_a_name_reach_the_disk_in_order() {
-    let seen = outcomes(|seed| {
-        let (disk, _) = disk_with(seed, b"");
-        disk.create(&path("a")).unwrap();
-        disk.rename(&path("a"), &path("b")).unwrap();
-        disk.rename(&path("b"), &path("c")).unwrap();
-        disk.create(&path("a")).unwrap();
+    let seen = outcomes_over_seeds(|seed| {
+        let (disk, _) = disk_with_file(seed, b"");
+        disk.create(&file_path("a")).unwrap();
+        disk.rename(&file_path("a"), &file_path("b")).unwrap();
+        disk.rename(&file_path("b"), &file_path("c")).unwrap();
+        disk.create(&file_path("a")).unwrap();
         disk.power_cut();
-        names(&disk)
+        list_names(&disk)
     });
     let all = ["file", "a file", "b file", "c file", "a b file", "a c file"];
     assert_eq!(seen, BTreeSet::from(all.map(String::from)));
 }
 
 #[test]
-fn what_stands_below_a_lost_directory_is_lost() {
-    let seen = outcomes(|seed| {
-        let (disk, _) = disk_with(seed, b"");
-        disk.create_dir_all(&path("dir")).unwrap();
-        disk.create(&path("dir/file")).unwrap().sync_all().unwrap();
-        disk.sync_dir(&path("dir")).unwrap();
+fn files_below_a_lost_directory_are_lost() {
+    let seen = outcomes_over_seeds(|seed| {
+        let (disk, _) = disk_with_file(seed, b"");
+        disk.create_dir_all(&file_path("dir")).unwrap();
+        disk.create(&file_path("dir/file")).unwrap().sync_all().unwrap();
+        disk.sync_dir(&file_path("dir")).unwrap();
         disk.power_cut();
-        let below = disk.list(&path("dir")).map(|paths| paths.len()).unwrap_or_default();
-        (names(&disk), below)
+        let below = disk.list(&file_path("dir")).map(|paths| paths.len()).unwrap_or_default();
+        (list_names(&disk), below)
     });
     assert_eq!(seen, BTreeSet::from([("dir file".to_owned(), 1), ("file".to_owned(), 0)]));
 }
 
 #[test]
-fn a_removed_directory_may_come_back_in_part() {
-    let seen = outcomes(|seed| {
-        let (disk, _) = disk_with(seed, b"");
-        disk.create_dir_all(&path("dir")).unwrap();
+fn unsynced_directory_removal_may_be_partly_undone() {
+    let seen = outcomes_over_seeds(|seed| {
+        let (disk, _) = disk_with_file(seed, b"");
+        disk.create_dir_all(&file_path("dir")).unwrap();
         for name in ["dir/a", "dir/b"] {
-            disk.create(&path(name)).unwrap();
+            disk.create(&file_path(name)).unwrap();
         }
-        disk.sync_dir(&path("dir")).unwrap();
-        disk.sync_dir(root()).unwrap();
-        disk.remove_dir_all(&path("dir")).unwrap();
+        disk.sync_dir(&file_path("dir")).unwrap();
+        disk.sync_dir(root_path()).unwrap();
+        disk.remove_dir_all(&file_path("dir")).unwrap();
         disk.power_cut();
-        disk.list(&path("dir")).map(|paths| paths.len()).ok()
+        disk.list(&file_path("dir")).map(|paths| paths.len()).ok()
     });
     assert_eq!(seen, BTreeSet::from([None, Some(0), Some(1), Some(2)]));
 }
 
 #[test]
 fn garbage_stays_within_the_unit_that_was_being_written() {
-    let seen = outcomes(|seed| {
-        let (disk, file) = disk_with(seed, &[1; 3 * 8192]);
+    let seen = outcomes_over_seeds(|seed| {
+        let (disk, file) = disk_with_file(seed, &[1; 3 * 8192]);
         disk.set_sector_bytes(8192);
-        disk.set_tearing(Tearing::Garbage);
+        disk.set_tearing(TornWriteMode::Garbage);
         file.write_at(&[2; 512], 8192 + 512).unwrap();
         disk.power_cut();
-        let bytes = read(&disk, FILE);
+        let bytes = read_file(&disk, FILE);
         assert_eq!(bytes[..8192], [1; 8192], "seed {seed}");
         assert_eq!(bytes[2 * 8192..], [1; 8192], "seed {seed}");
         let written = &bytes[8192 + 512..8192 + 1024];
@@ -257,16 +255,16 @@ fn garbage_stays_within_the_unit_that_was_being_written() {
 }
 
 #[test]
-fn after_a_failed_sync_a_later_one_saves_nothing() {
-    let seen = outcomes(|seed| {
-        let (disk, file) = disk_with(seed, b"old");
+fn sync_after_a_failed_sync_does_not_save_the_lost_data() {
+    let seen = outcomes_over_seeds(|seed| {
+        let (disk, file) = disk_with_file(seed, b"old");
         file.write_at(b"new", 0).unwrap();
         disk.fail_next_sync();
         assert!(file.sync_data().is_err());
         file.sync_data().unwrap();
-        assert_eq!(read(&disk, FILE), b"new");
+        assert_eq!(read_file(&disk, FILE), b"new");
         disk.power_cut();
-        read(&disk, FILE)
+        read_file(&disk, FILE)
     });
     assert_eq!(seen, BTreeSet::from([b"old".to_vec(), b"new".to_vec()]));
 }
@@ -274,102 +272,102 @@ fn after_a_failed_sync_a_later_one_saves_nothing() {
 #[test]
 fn bytes_rewritten_after_a_kill_are_saved_by_the_next_sync() {
     for seed in 0..SEEDS {
-        let (disk, file) = disk_with(seed, b"old");
+        let (disk, file) = disk_with_file(seed, b"old");
         file.write_at(b"new", 0).unwrap();
         disk.fail_next_sync();
         assert!(file.sync_data().is_err());
-        disk.kill();
+        disk.kill_process();
         let file = disk.open(Path::new(FILE)).unwrap();
         file.write_at(b"new", 0).unwrap();
         file.sync_data().unwrap();
         disk.power_cut();
-        assert_eq!(read(&disk, FILE), b"new", "seed {seed}");
+        assert_eq!(read_file(&disk, FILE), b"new", "seed {seed}");
     }
 }
 
 #[test]
-fn a_dying_process_writes_in_part_and_then_nothing() {
-    let seen = outcomes(|seed| {
-        let (disk, file) = disk_with(seed, b"");
+fn dying_process_writes_partially_and_then_fails() {
+    let seen = outcomes_over_seeds(|seed| {
+        let (disk, file) = disk_with_file(seed, b"");
         disk.die_after(2);
         file.write_at(b"1", 0).unwrap();
         assert!(file.write_at(b"23", 1).is_err());
         assert!(file.sync_data().is_err());
-        assert!(disk.create(&path("late")).is_err() && disk.list(root()).is_err());
-        disk.kill();
-        read(&disk, FILE)
+        assert!(disk.create(&file_path("late")).is_err() && disk.list(root_path()).is_err());
+        disk.kill_process();
+        read_file(&disk, FILE)
     });
     assert_eq!(seen, BTreeSet::from([b"1".to_vec(), b"12".to_vec(), b"123".to_vec()]));
 }
 
 #[test]
-fn a_full_disk_takes_what_needs_no_room() {
-    let (disk, file) = disk_with(1, b"1234");
-    disk.fill(2);
-    assert_eq!(disk.space(root()).unwrap(), Space { free_bytes: 2, total_bytes: 6 });
+fn full_disk_accepts_writes_that_need_no_new_space() {
+    let (disk, file) = disk_with_file(1, b"1234");
+    disk.set_free_bytes(2);
+    assert_eq!(disk.disk_space(root_path()).unwrap(), DiskSpace { free_bytes: 2, total_bytes: 6 });
     assert_eq!(file.write_at(b"567", 4).unwrap_err().kind(), ErrorKind::StorageFull);
     file.write_at(b"56", 4).unwrap();
     file.write_at(b"over", 0).unwrap();
-    assert_eq!(disk.create(&path("new")).unwrap_err().kind(), ErrorKind::StorageFull);
+    assert_eq!(disk.create(&file_path("new")).unwrap_err().kind(), ErrorKind::StorageFull);
     disk.remove_file(Path::new(FILE)).unwrap();
-    disk.create(&path("new")).unwrap().write_at(b"123456", 0).unwrap();
-    assert_eq!(disk.space(root()).unwrap().free_bytes, 0);
+    disk.create(&file_path("new")).unwrap().write_at(b"123456", 0).unwrap();
+    assert_eq!(disk.disk_space(root_path()).unwrap().free_bytes, 0);
 }
 
 #[test]
-fn damage_is_durable() {
-    let (disk, _) = disk_with(1, &[8; 1000]);
+fn injected_corruption_survives_a_power_cut() {
+    let (disk, _) = disk_with_file(1, &[8; 1000]);
     disk.flip_bit(Path::new(FILE), 600).unwrap();
     disk.truncate(Path::new(FILE), 700).unwrap();
     disk.power_cut();
     let mut expected = vec![8; 700];
     expected[600] = 9;
-    assert_eq!(read(&disk, FILE), expected);
+    assert_eq!(read_file(&disk, FILE), expected);
     disk.garble(Path::new(FILE), 500, 100).unwrap();
-    let bytes = read(&disk, FILE);
+    let bytes = read_file(&disk, FILE);
     assert_ne!(bytes[500..600], expected[500..600]);
     assert_eq!(bytes[600..], expected[600..]);
 }
 
 #[test]
-fn a_seed_gives_the_same_disk_again_and_calls_are_counted() {
+fn sim_disk_is_deterministic_per_seed_and_counts_calls() {
     let run = || {
-        let (disk, file) = disk_with(42, &[1; 4096]);
+        let (disk, file) = disk_with_file(42, &[1; 4096]);
         file.write_at(&[2; 4096], 0).unwrap();
         disk.power_cut();
-        (read(&disk, FILE), disk.counts())
+        (read_file(&disk, FILE), disk.stats())
     };
     assert_eq!(run(), run());
-    assert_eq!(run().1, Counts { writes: 2, bytes: 8192, syncs: 2 });
+    assert_eq!(run().1, SimDiskStats { writes: 2, bytes: 8192, syncs: 2 });
 }
 
 #[test]
-fn a_disk_may_refuse_whatever_room_it_has() {
-    let (disk, file) = disk_with(1, b"1234");
-    disk.refuse(Refused::Files(Errno::MFILE.raw_os_error()));
-    let error = disk.create(&path("new")).unwrap_err();
-    assert!(is_short(&error) && !is_full(&error), "{error}");
+fn injected_refusal_applies_regardless_of_free_space() {
+    let (disk, file) = disk_with_file(1, b"1234");
+    disk.set_refusal(SimDiskRefusal::FileCreation(Errno::MFILE.raw_os_error()));
+    let error = disk.create(&file_path("new")).unwrap_err();
+    assert!(is_out_of_descriptors(&error) && !is_disk_full(&error), "{error}");
     file.write_at(b"5", 4).unwrap();
-    disk.refuse(Refused::Changes(Errno::ROFS.raw_os_error()));
+    disk.set_refusal(SimDiskRefusal::Changes(Errno::ROFS.raw_os_error()));
     let error = file.write_at(b"6", 5).unwrap_err();
-    assert!(is_full(&error) && !is_short(&error), "{error}");
+    assert!(is_disk_full(&error) && !is_out_of_descriptors(&error), "{error}");
     assert!(disk.remove_file(Path::new(FILE)).is_err());
-    disk.refuse(Refused::Nothing);
+    disk.set_refusal(SimDiskRefusal::Nothing);
     file.write_at(b"6", 5).unwrap();
-    assert_eq!(read(&disk, FILE), b"123456");
+    assert_eq!(read_file(&disk, FILE), b"123456");
 }
 
 #[test]
-fn whoever_must_not_wait_for_the_disk_is_caught() {
-    let (disk, file) = disk_with(1, b"1234");
-    assert_eq!(disk.thread(), Thread::Runtime);
-    disk.block();
-    assert_eq!(disk.thread(), Thread::Blocking);
-    disk.bar_this_thread();
+fn disk_calls_from_a_forbidden_thread_are_recorded() {
+    let (disk, file) = disk_with_file(1, b"1234");
+    assert_eq!(disk.blocking_thread(), DiskThread::Runtime);
+    disk.set_blocking();
+    assert_eq!(disk.blocking_thread(), DiskThread::Blocking);
+    disk.forbid_current_thread();
     std::thread::scope(|scope| {
         scope.spawn(|| file.sync_data().unwrap());
     });
-    assert!(disk.trespasses().is_empty());
+    assert!(disk.forbidden_calls().is_empty());
     file.sync_data().unwrap();
-    assert!(!disk.trespasses().is_empty());
+    assert!(!disk.forbidden_calls().is_empty());
 }

@@ -12,20 +12,20 @@ use steadfast_codec::limits::{SIM_PIPE_BYTES, SIM_SEGMENT_BYTES};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::Fabric;
+use super::SimNetwork;
 
 /// A direction that bytes flow in: written at one end, read at the other some time later.
-pub(super) struct Pipe {
+pub(super) struct SimPipe {
     pub(super) from: String,
     pub(super) to: String,
-    /// Lock order: the fabric may lock pipes, but a pipe never locks its fabric while it holds this.
-    state: Mutex<State>,
+    /// Lock order: the network may lock pipes, but a pipe never locks the network while it holds this.
+    state: Mutex<SimPipeState>,
 }
 
 #[derive(Default)]
-struct State {
+struct SimPipeState {
     /// In order of sending, and so of arrival.
-    segments: VecDeque<Segment>,
+    segments: VecDeque<SimPipeSegment>,
     bytes: usize,
     /// No more will be written.
     finished: bool,
@@ -35,28 +35,28 @@ struct State {
     writer: Option<Waker>,
 }
 
-struct Segment {
+struct SimPipeSegment {
     arrives: Instant,
     bytes: Bytes,
 }
 
-impl State {
+impl SimPipeState {
     fn wake(&mut self) {
         self.reader.take().into_iter().chain(self.writer.take()).for_each(Waker::wake);
     }
 }
 
-impl Pipe {
+impl SimPipe {
     pub(super) fn new(from: &str, to: &str) -> Arc<Self> {
         Arc::new(Self { from: from.into(), to: to.into(), state: Mutex::default() })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, SimPipeState> {
         self.state.lock().expect("no step under this lock panics")
     }
 
     pub(super) fn reset(&self) {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         state.reset = true;
         state.segments.clear();
         state.bytes = 0;
@@ -65,31 +65,26 @@ impl Pipe {
 
     /// Wakes both ends: a link was cut or healed.
     pub(super) fn wake(&self) {
-        self.state().wake();
+        self.lock_state().wake();
     }
 
     /// Whether nothing will happen in it any more.
-    pub(super) fn is_over(&self) -> bool {
-        let state = self.state();
+    pub(super) fn is_closed(&self) -> bool {
+        let state = self.lock_state();
         state.reset || (state.finished && state.segments.is_empty())
     }
 }
 
-/// The end that writes.
-pub(super) struct PipeWriter {
-    pub(super) pipe: Arc<Pipe>,
-    pub(super) fabric: Fabric,
+pub(super) struct SimPipeWriter {
+    pub(super) pipe: Arc<SimPipe>,
+    pub(super) fabric: SimNetwork,
 }
 
-impl AsyncWrite for PipeWriter {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let Pipe { from, to, .. } = &*self.pipe;
-        let latency = self.fabric.latency(from, to);
-        let mut state = self.pipe.state();
+impl AsyncWrite for SimPipeWriter {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let SimPipe { from, to, .. } = &*self.pipe;
+        let latency = self.fabric.random_latency(from, to);
+        let mut state = self.pipe.lock_state();
         if state.reset || state.finished {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
@@ -100,13 +95,13 @@ impl AsyncWrite for PipeWriter {
         }
         // Meanwhile nobody else writes, so the room can only grow.
         drop(state);
-        let arrives = self.fabric.leaves(from, to, count) + latency;
-        let mut state = self.pipe.state();
+        let arrives = self.fabric.departure_time(from, to, count) + latency;
+        let mut state = self.pipe.lock_state();
         // Segments do not overtake each other.
         let arrives = state.segments.back().map_or(arrives, |last| last.arrives.max(arrives));
         let bytes = Bytes::copy_from_slice(&bytes[..count]);
         state.bytes += count;
-        state.segments.push_back(Segment { arrives, bytes });
+        state.segments.push_back(SimPipeSegment { arrives, bytes });
         state.reader.take().into_iter().for_each(Waker::wake);
         Poll::Ready(Ok(count))
     }
@@ -116,49 +111,44 @@ impl AsyncWrite for PipeWriter {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut state = self.pipe.state();
+        let mut state = self.pipe.lock_state();
         state.finished = true;
         state.wake();
         Poll::Ready(Ok(()))
     }
 }
 
-impl Drop for PipeWriter {
+impl Drop for SimPipeWriter {
     fn drop(&mut self) {
-        let mut state = self.pipe.state();
+        let mut state = self.pipe.lock_state();
         state.finished = true;
         state.wake();
     }
 }
 
-/// The end that reads.
-pub(super) struct PipeReader {
-    pub(super) pipe: Arc<Pipe>,
-    pub(super) fabric: Fabric,
+pub(super) struct SimPipeReader {
+    pub(super) pipe: Arc<SimPipe>,
+    pub(super) fabric: SimNetwork,
     alarm: Pin<Box<Sleep>>,
 }
 
-impl PipeReader {
-    pub(super) fn new(pipe: Arc<Pipe>, fabric: Fabric) -> Self {
+impl SimPipeReader {
+    pub(super) fn new(pipe: Arc<SimPipe>, fabric: SimNetwork) -> Self {
         Self { pipe, fabric, alarm: Box::pin(sleep_until(Instant::now())) }
     }
 
     /// Waits, and polls again at `until` if nothing happens before.
-    fn wait(&mut self, cx: &mut Context<'_>, until: Instant) -> Poll<()> {
+    fn poll_wait_until(&mut self, cx: &mut Context<'_>, until: Instant) -> Poll<()> {
         self.alarm.as_mut().reset(until);
         self.alarm.as_mut().poll(cx)
     }
 }
 
-impl AsyncRead for PipeReader {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+impl AsyncRead for SimPipeReader {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let cut_since = self.fabric.cut_since(&self.pipe.from, &self.pipe.to);
         let pipe = Arc::clone(&self.pipe);
-        let mut state = pipe.state();
+        let mut state = pipe.lock_state();
         if state.reset {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
@@ -183,12 +173,12 @@ impl AsyncRead for PipeReader {
                 return Poll::Ready(Ok(()));
             }
             None => arrives,
-            Some(since) => since.max(arrives) + self.fabric.patience(),
+            Some(since) => since.max(arrives) + self.fabric.cut_timeout(),
         };
         drop(state);
-        if wakes <= now || self.wait(cx, wakes).is_ready() {
+        if wakes <= now || self.poll_wait_until(cx, wakes).is_ready() {
             if cut_since.is_some() {
-                self.fabric.give_up(&pipe);
+                self.fabric.break_connection(&pipe);
             }
             cx.waker().wake_by_ref();
         }
@@ -196,7 +186,7 @@ impl AsyncRead for PipeReader {
     }
 }
 
-impl Drop for PipeReader {
+impl Drop for SimPipeReader {
     fn drop(&mut self) {
         // Further writes fail, since there is no reader.
         self.pipe.reset();
@@ -204,4 +194,4 @@ impl Drop for PipeReader {
 }
 
 /// How long bytes may be held by a cut before their connection breaks.
-pub(super) const PATIENCE: Duration = Duration::from_secs(15);
+pub(super) const CUT_TIMEOUT: Duration = Duration::from_secs(15);

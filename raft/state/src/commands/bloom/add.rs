@@ -1,91 +1,93 @@
 //! Creating Bloom filters, and adding to them.
 //!
-//! Commands that add are [`Run::Copy`]: a short item may allocate a whole block.
+//! Commands that add are [`CommandHandler::Copy`]: a short item may allocate a whole block.
 
 use steadfast_codec::types::{Key, Value};
 
 use super::get::NOT_FOUND;
-use crate::commands::args::{Args, SYNTAX_ERROR, integer};
+use crate::commands::args::{ArgParser, SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::Cost;
-use crate::commands::number::float;
-use crate::commands::{Keys, Operation, Run, Write};
-use crate::entry::call::Output;
+use crate::commands::number::parse_float;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteFn};
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::permissions::Category;
+use crate::permissions::AclCategory;
 use crate::values::bloom::{
-    Bloom, CAPACITY_MAX, EXPANSION_MAX, HASHES_MAX, Header, address, is_record,
+    Bloom, BloomHeader, CAPACITY_MAX, EXPANSION_MAX, HASHES_MAX, is_valid_record, record_address,
 };
 
-pub(crate) const BF_RESERVE: Operation = Operation {
+pub(crate) const BF_RESERVE: CommandSpec = CommandSpec {
     name: "BF.RESERVE",
-    words: "key error_rate capacity [EXPANSION expansion] [NONSCALING]",
+    synopsis: "key error_rate capacity [EXPANSION expansion] [NONSCALING]",
     summary: "Creates an empty Bloom filter.",
-    category: Category::Bloom,
-    keys: Keys::FIRST,
+    category: AclCategory::Bloom,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Write(|args| {
-        let (key, hashes, capacity) = (args.key()?, hashes(args)?, capacity(args)?);
+    handler: CommandHandler::Write(|args| {
+        let (key, hashes, capacity) = (args.next_key()?, parse_error_rate(args)?, parse_capacity(args)?);
         let (mut factor, mut scales) = (None, true);
-        while let Some(option) = args.option() {
+        while let Some(option) = args.next_option() {
             match option.as_str() {
-                "EXPANSION" => factor = Some(expansion(args)?),
+                "EXPANSION" => factor = Some(parse_expansion(args)?),
                 "NONSCALING" => scales = false,
                 _ => return Err(SYNTAX_ERROR),
             }
         }
         let expansion = match (scales, factor) {
-            (true, _) => factor.unwrap_or(Header::DEFAULT.expansion),
+            (true, _) => factor.unwrap_or(BloomHeader::DEFAULT.expansion),
             (false, None | Some(0)) => 0,
             (false, Some(_)) => return Err("Nonscaling filters cannot expand".into()),
         };
-        let header = Header { capacity, expansion, hashes, items: 0 };
+        let header = BloomHeader { capacity, expansion, hashes, items: 0 };
         Ok(Box::new(move |edit| {
-            let is_new = edit.update(&key, |filter: &mut Bloom| Ok(filter.create(header)))?;
-            if is_new { Ok(Output::Done) } else { Err("item exists".into()) }
+            let is_new = edit.update_collection(&key, |filter: &mut Bloom| Ok(filter.init_if_new(header)))?;
+            if is_new { Ok(CallReply::Done) } else { Err("item exists".into()) }
         }))
     }),
 };
 
-pub(crate) const BF_ADD: Operation = Operation {
+pub(crate) const BF_ADD: CommandSpec = CommandSpec {
     name: "BF.ADD",
-    words: "key item",
+    synopsis: "key item",
     summary: "Adds an item to a Bloom filter and returns whether it is new.",
-    category: Category::Bloom,
-    keys: Keys::FIRST,
+    category: AclCategory::Bloom,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS.short_reply(),
-    run: Run::Copy(|args| {
-        let (key, item) = (args.key()?, args.value()?);
+    handler: CommandHandler::Copy(|args| {
+        let (key, item) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |edit| {
-            edit.update(&key, |filter: &mut Bloom| {
-                filter.create(Header::DEFAULT);
-                Ok(Output::Integer(filter.add(item.as_bytes())?.into()))
+            edit.update_collection(&key, |filter: &mut Bloom| {
+                filter.init_if_new(BloomHeader::DEFAULT);
+                Ok(CallReply::Integer(filter.add(item.as_bytes())?.into()))
             })
         }))
     }),
 };
 
-pub(crate) const BF_MADD: Operation = Operation {
+pub(crate) const BF_MADD: CommandSpec = CommandSpec {
     name: "BF.MADD",
-    words: "key item [item ...]",
+    synopsis: "key item [item ...]",
     summary: "Adds items to a Bloom filter and returns whether each is new.",
-    category: Category::Bloom,
-    keys: Keys::FIRST,
+    category: AclCategory::Bloom,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Copy(|args| Ok(add_all(args.key()?, Some(Header::DEFAULT), args.values()?))),
+    handler: CommandHandler::Copy(|args| {
+        Ok(add_items(args.next_key()?, Some(BloomHeader::DEFAULT), args.remaining_values()?))
+    }),
 };
 
-pub(crate) const BF_INSERT: Operation = Operation {
+pub(crate) const BF_INSERT: CommandSpec = CommandSpec {
     name: "BF.INSERT",
-    words: "key [CAPACITY capacity] [ERROR error_rate] [EXPANSION expansion] [NOCREATE] [NONSCALING] ITEMS item [item ...]",
+    synopsis: "key [CAPACITY capacity] [ERROR error_rate] [EXPANSION expansion] [NOCREATE] [NONSCALING] ITEMS item [item ...]",
     summary: "Like BF.MADD, but creates a missing filter with these parameters.",
-    run: Run::Copy(|args| {
-        let key = args.key()?;
-        let (mut header, mut creates, mut scales) = (Header::DEFAULT, true, true);
+    handler: CommandHandler::Copy(|args| {
+        let key = args.next_key()?;
+        let (mut header, mut creates, mut scales) = (BloomHeader::DEFAULT, true, true);
         loop {
-            match args.option().ok_or_else(|| args.wrong_number())?.as_str() {
-                "CAPACITY" => header.capacity = capacity(args)?,
-                "ERROR" => header.hashes = hashes(args)?,
-                "EXPANSION" => header.expansion = expansion(args)?,
+            match args.next_option().ok_or_else(|| args.arity_error())?.as_str() {
+                "CAPACITY" => header.capacity = parse_capacity(args)?,
+                "ERROR" => header.hashes = parse_error_rate(args)?,
+                "EXPANSION" => header.expansion = parse_expansion(args)?,
                 "NOCREATE" => creates = false,
                 "NONSCALING" => scales = false,
                 "ITEMS" => break,
@@ -95,26 +97,26 @@ pub(crate) const BF_INSERT: Operation = Operation {
         if !scales {
             header.expansion = 0;
         }
-        Ok(add_all(key, creates.then_some(header), args.values()?))
+        Ok(add_items(key, creates.then_some(header), args.remaining_values()?))
     }),
     ..BF_MADD
 };
 
-pub(crate) const BF_LOAD: Operation = Operation {
+pub(crate) const BF_LOAD: CommandSpec = CommandSpec {
     name: "BF.LOAD",
     summary: "Restores a Bloom filter from the output of ITEMS, in order.",
-    run: Run::Write(|args| {
-        let (key, records) = (args.key()?, args.values()?);
-        if !records.iter().all(|record| is_record(record.as_bytes())) {
+    handler: CommandHandler::Write(|args| {
+        let (key, records) = (args.next_key()?, args.remaining_values()?);
+        if !records.iter().all(|record| is_valid_record(record.as_bytes())) {
             return Err("an item is not part of a Bloom filter, as ITEMS returns them".into());
         }
         Ok(Box::new(move |edit| {
-            edit.update(&key, |filter: &mut Bloom| {
-                if filter.records().is_empty() && address(records[0].as_bytes()) != 0 {
+            edit.update_collection(&key, |filter: &mut Bloom| {
+                if filter.records().is_empty() && record_address(records[0].as_bytes()) != 0 {
                     return Err(NOT_FOUND.into());
                 }
-                records.iter().for_each(|record| filter.put(record.as_bytes()));
-                Ok(Output::Done)
+                records.iter().for_each(|record| filter.put_record(record.as_bytes()));
+                Ok(CallReply::Done)
             })
         }))
     }),
@@ -122,26 +124,26 @@ pub(crate) const BF_LOAD: Operation = Operation {
 };
 
 /// Adds items until the filter is full; the reply then ends with the error. `new` is for a missing filter.
-fn add_all(key: Key, new: Option<Header>, items: Vec<Value>) -> Write {
+fn add_items(key: Key, new: Option<BloomHeader>, items: Vec<Value>) -> WriteFn {
     Box::new(move |edit| {
-        edit.update(&key, |filter: &mut Bloom| {
+        edit.update_collection(&key, |filter: &mut Bloom| {
             if filter.records().is_empty() {
-                filter.create(new.ok_or(NOT_FOUND)?);
+                filter.init_if_new(new.ok_or(NOT_FOUND)?);
             }
             let mut replies = Vec::new();
             let added = items.iter().try_for_each(|item| {
-                filter.add(item.as_bytes()).map(|new| replies.push(Output::Integer(new.into())))
+                filter.add(item.as_bytes()).map(|new| replies.push(CallReply::Integer(new.into())))
             });
             // Not `Failed`: the items before it stay.
-            replies.extend(added.err().map(|full| Output::Error(full.to_string())));
-            Ok(Output::List(replies))
+            replies.extend(added.err().map(|full| CallReply::Error(full.to_string())));
+            Ok(CallReply::List(replies))
         })
     })
 }
 
 /// Takes an error rate, and returns how often 1 must be halved to reach it. Halving is exact; a logarithm is not.
-fn hashes(args: &mut Args<'_>) -> Result<u8, Failure> {
-    let rate = float(args.bytes()?).or(Err("bad error rate"))?;
+fn parse_error_rate(args: &mut ArgParser<'_>) -> Result<u8, Failure> {
+    let rate = parse_float(args.next_bytes()?).or(Err("bad error rate"))?;
     if rate <= 0.0 || 1.0 <= rate {
         return Err("error rate must be in the range (0.000000, 1.000000)".into());
     }
@@ -150,16 +152,16 @@ fn hashes(args: &mut Args<'_>) -> Result<u8, Failure> {
     Ok((2..HASHES_MAX).find(is_enough).unwrap_or(HASHES_MAX))
 }
 
-fn capacity(args: &mut Args<'_>) -> Result<u64, Failure> {
-    match u64::try_from(integer(args.bytes()?).ok_or("bad capacity")?) {
+fn parse_capacity(args: &mut ArgParser<'_>) -> Result<u64, Failure> {
+    match u64::try_from(parse_integer(args.next_bytes()?).ok_or("bad capacity")?) {
         Ok(capacity @ 1..=CAPACITY_MAX) => Ok(capacity),
         _ => Err(format!("capacity must be in the range [1, {CAPACITY_MAX}]").into()),
     }
 }
 
-fn expansion(args: &mut Args<'_>) -> Result<u16, Failure> {
-    let word = args.bytes().or(Err("no expansion"))?;
-    match u16::try_from(integer(word).ok_or("bad expansion")?) {
+fn parse_expansion(args: &mut ArgParser<'_>) -> Result<u16, Failure> {
+    let arg = args.next_bytes().or(Err("no expansion"))?;
+    match u16::try_from(parse_integer(arg).ok_or("bad expansion")?) {
         Ok(expansion @ ..=EXPANSION_MAX) => Ok(expansion),
         _ => Err(format!("expansion must be in the range [0, {EXPANSION_MAX}]").into()),
     }

@@ -3,9 +3,9 @@
 use steadfast_codec::types::Value;
 
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run};
-use crate::entry::call::Output;
-use crate::permissions::Category;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
+use crate::entry::call::CallReply;
+use crate::permissions::AclCategory;
 use crate::values::bloom::Bloom;
 
 pub(super) const NOT_FOUND: &str = "not found";
@@ -19,82 +19,82 @@ const FIELDS: [(&str, &str); 5] = [
     ("EXPANSION", "Expansion rate"),
 ];
 
-pub(crate) const BF_EXISTS: Operation = Operation {
+pub(crate) const BF_EXISTS: CommandSpec = CommandSpec {
     name: "BF.EXISTS",
-    words: "key item",
+    synopsis: "key item",
     summary: "Returns 1 if an item was probably added to a Bloom filter, and 0 if it certainly was not.",
-    category: Category::Bloom,
-    keys: Keys::FIRST,
+    category: AclCategory::Bloom,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(|args| {
-        let (key, item) = (args.key()?, args.value()?);
-        Ok(Box::new(move |view| Ok(exists(view.find(&key)?, &item))))
+    handler: CommandHandler::Read(|args| {
+        let (key, item) = (args.next_key()?, args.next_value()?);
+        Ok(Box::new(move |view| Ok(exists_reply(view.get_typed(&key)?, &item))))
     }),
 };
 
-pub(crate) const BF_MEXISTS: Operation = Operation {
+pub(crate) const BF_MEXISTS: CommandSpec = CommandSpec {
     name: "BF.MEXISTS",
-    words: "key item [item ...]",
+    synopsis: "key item [item ...]",
     summary: "Like BF.EXISTS, for multiple items.",
-    run: Run::Read(|args| {
-        let (key, items) = (args.key()?, args.values()?);
+    handler: CommandHandler::Read(|args| {
+        let (key, items) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |view| {
-            let filter = view.find(&key)?;
-            Ok(Output::List(items.iter().map(|item| exists(filter, item)).collect()))
+            let filter = view.get_typed(&key)?;
+            Ok(CallReply::List(items.iter().map(|item| exists_reply(filter, item)).collect()))
         }))
     }),
     ..BF_EXISTS
 };
 
-pub(crate) const BF_CARD: Operation = Operation {
+pub(crate) const BF_CARD: CommandSpec = CommandSpec {
     name: "BF.CARD",
-    words: "key",
+    synopsis: "key",
     summary: "Returns the number of unique items added to a Bloom filter.",
-    category: Category::Bloom,
-    keys: Keys::FIRST,
+    category: AclCategory::Bloom,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(|args| {
-        let key = args.key()?;
+    handler: CommandHandler::Read(|args| {
+        let key = args.next_key()?;
         Ok(Box::new(move |view| {
-            Ok(number(view.find::<Bloom>(&key)?.map_or(0, |filter| filter.header().items)))
+            Ok(integer_reply(view.get_typed::<Bloom>(&key)?.map_or(0, |filter| filter.header().items)))
         }))
     }),
 };
 
-pub(crate) const BF_INFO: Operation = Operation {
+pub(crate) const BF_INFO: CommandSpec = CommandSpec {
     name: "BF.INFO",
-    words: "key [CAPACITY|SIZE|FILTERS|ITEMS|EXPANSION]",
+    synopsis: "key [CAPACITY|SIZE|FILTERS|ITEMS|EXPANSION]",
     summary: "Returns a Bloom filter's capacity, allocated bytes, sub-filters, items and expansion rate, or one of them.",
-    category: Category::Bloom,
-    keys: Keys::FIRST,
+    category: AclCategory::Bloom,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(|args| {
-        let key = args.key()?;
-        let field = args.option().map(|option| FIELDS.iter().position(|it| it.0 == option));
+    handler: CommandHandler::Read(|args| {
+        let key = args.next_key()?;
+        let field = args.next_option().map(|option| FIELDS.iter().position(|it| it.0 == option));
         let field = field.map(|at| at.ok_or("Invalid information value")).transpose()?;
         Ok(Box::new(move |view| {
-            let filter = view.find::<Bloom>(&key)?.ok_or(NOT_FOUND)?;
+            let filter = view.get_typed::<Bloom>(&key)?.ok_or(NOT_FOUND)?;
             let header = filter.header();
             let values = [
-                number(header.total_capacity()),
-                number(filter.records().bytes()),
-                number(header.layers().count() as u64),
-                number(header.items),
-                if header.expansion == 0 { Output::Nil } else { number(header.expansion.into()) },
+                integer_reply(header.total_capacity()),
+                integer_reply(filter.records().bytes()),
+                integer_reply(header.layers().count() as u64),
+                integer_reply(header.items),
+                if header.expansion == 0 { CallReply::Nil } else { integer_reply(header.expansion.into()) },
             ];
-            let labels = FIELDS.iter().map(|(_, label)| Output::Status((*label).into()));
+            let labels = FIELDS.iter().map(|(_, label)| CallReply::Status((*label).into()));
             Ok(match field {
-                Some(at) => Output::List(vec![values[at].clone()]),
-                None => Output::Map(labels.zip(values).collect()),
+                Some(at) => CallReply::List(vec![values[at].clone()]),
+                None => CallReply::Map(labels.zip(values).collect()),
             })
         }))
     }),
 };
 
-fn exists(filter: Option<&Bloom>, item: &Value) -> Output {
-    Output::Integer(filter.is_some_and(|filter| filter.contains(item.as_bytes())).into())
+fn exists_reply(filter: Option<&Bloom>, item: &Value) -> CallReply {
+    CallReply::Integer(filter.is_some_and(|filter| filter.contains(item.as_bytes())).into())
 }
 
-fn number(number: u64) -> Output {
-    Output::Integer(number.cast_signed())
+fn integer_reply(number: u64) -> CallReply {
+    CallReply::Integer(number.cast_signed())
 }

@@ -5,142 +5,142 @@ use std::collections::BTreeSet;
 
 use steadfast_codec::types::{LogTime, Value};
 
-use super::Seen;
-use crate::commands::args::{Args, MILLISECOND, Moment, NOT_AN_INTEGER, SECOND, integer};
+use super::HashReadView;
+use crate::commands::args::{ArgParser, ExpiryTime, MILLISECOND_MS, NOT_AN_INTEGER, SECOND_MS, parse_integer};
 use crate::commands::cost::Cost;
-use crate::commands::key::expire::Only;
-use crate::commands::{Keys, Operation, Read, Run, Write};
-use crate::entry::call::Output;
+use crate::commands::key::expire::ExpireCondition;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadFn, WriteFn};
+use crate::entry::call::CallReply;
 use crate::failure::{Failure, FailureKind};
-use crate::permissions::Category;
-use crate::values::hash::{END_MAX, Hash};
+use crate::permissions::AclCategory;
+use crate::values::hash::{FIELD_DEADLINE_MAX, Hash};
 
-pub(crate) const HEXPIRE: Operation = Operation {
+pub(crate) const HEXPIRE: CommandSpec = CommandSpec {
     name: "HEXPIRE",
-    words: "key seconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
+    synopsis: "key seconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
     summary: "Sets the TTL of hash fields in seconds. Returns per field: 1 if set, 0 if the condition failed, 2 if deleted, -2 if missing.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
+    category: AclCategory::Hash,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Write(|args| expire(args, SECOND, Moment::In)),
+    handler: CommandHandler::Write(|args| parse_hexpire(args, SECOND_MS, ExpiryTime::In)),
 };
 
-pub(crate) const HPEXPIRE: Operation = Operation {
+pub(crate) const HPEXPIRE: CommandSpec = CommandSpec {
     name: "HPEXPIRE",
-    words: "key milliseconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
+    synopsis: "key milliseconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
     summary: "Like HEXPIRE, in milliseconds.",
-    run: Run::Write(|args| expire(args, MILLISECOND, Moment::In)),
+    handler: CommandHandler::Write(|args| parse_hexpire(args, MILLISECOND_MS, ExpiryTime::In)),
     ..HEXPIRE
 };
 
-pub(crate) const HEXPIREAT: Operation = Operation {
+pub(crate) const HEXPIREAT: CommandSpec = CommandSpec {
     name: "HEXPIREAT",
-    words: "key unix-time-seconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
+    synopsis: "key unix-time-seconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
     summary: "Like HEXPIRE, with a Unix time in seconds.",
-    run: Run::Write(|args| expire(args, SECOND, Moment::At)),
+    handler: CommandHandler::Write(|args| parse_hexpire(args, SECOND_MS, ExpiryTime::At)),
     ..HEXPIRE
 };
 
-pub(crate) const HPEXPIREAT: Operation = Operation {
+pub(crate) const HPEXPIREAT: CommandSpec = CommandSpec {
     name: "HPEXPIREAT",
-    words: "key unix-time-milliseconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
+    synopsis: "key unix-time-milliseconds [NX|XX|GT|LT] FIELDS numfields field [field ...]",
     summary: "Like HEXPIREAT, in milliseconds.",
-    run: Run::Write(|args| expire(args, MILLISECOND, Moment::At)),
+    handler: CommandHandler::Write(|args| parse_hexpire(args, MILLISECOND_MS, ExpiryTime::At)),
     ..HEXPIREAT
 };
 
-pub(crate) const HPERSIST: Operation = Operation {
+pub(crate) const HPERSIST: CommandSpec = CommandSpec {
     name: "HPERSIST",
-    words: "key FIELDS numfields field [field ...]",
+    synopsis: "key FIELDS numfields field [field ...]",
     summary: "Removes the TTL of hash fields. Returns per field: 1 if removed, -1 if it had none, -2 if missing.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
+    category: AclCategory::Hash,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Write(|args| {
-        let (key, fields) = (args.key()?, fields(args)?);
+    handler: CommandHandler::Write(|args| {
+        let (key, fields) = (args.next_key()?, parse_trailing_fields(args)?);
         Ok(Box::new(move |edit| {
             let now = edit.now();
-            let persisted = edit.update(&key, |hash: &mut Hash| {
+            let persisted = edit.update_collection(&key, |hash: &mut Hash| {
                 let persist = |field: &Value| match field.as_bytes() {
-                    field if hash.get(field, now).is_none() => ABSENT,
-                    field if hash.persist(field) => SET,
-                    _ => FOR_EVER,
+                    field if hash.get(field, now).is_none() => NO_FIELD,
+                    field if hash.persist(field) => DEADLINE_SET,
+                    _ => NO_TTL,
                 };
-                Ok(fields.iter().map(persist).map(Output::Integer).collect())
+                Ok(fields.iter().map(persist).map(CallReply::Integer).collect())
             });
-            Ok(Output::List(persisted?))
+            Ok(CallReply::List(persisted?))
         }))
     }),
 };
 
-pub(crate) const HTTL: Operation = Operation {
+pub(crate) const HTTL: CommandSpec = CommandSpec {
     name: "HTTL",
     summary: "Returns the TTL of hash fields in seconds: -1 if none, -2 if missing.",
-    run: Run::Read(|args| ttl(args, |end, now| end.saturating_sub(now).div_ceil(1_000))),
+    handler: CommandHandler::Read(|args| parse_httl(args, |end, now| end.saturating_sub(now).div_ceil(1_000))),
     ..HPERSIST
 };
 
-pub(crate) const HPTTL: Operation = Operation {
+pub(crate) const HPTTL: CommandSpec = CommandSpec {
     name: "HPTTL",
     summary: "Like HTTL, in milliseconds.",
-    run: Run::Read(|args| ttl(args, u64::saturating_sub)),
+    handler: CommandHandler::Read(|args| parse_httl(args, u64::saturating_sub)),
     ..HTTL
 };
 
-pub(crate) const HEXPIRETIME: Operation = Operation {
+pub(crate) const HEXPIRETIME: CommandSpec = CommandSpec {
     name: "HEXPIRETIME",
     summary: "Returns the expiry of hash fields as a Unix time in seconds: -1 if none, -2 if missing.",
-    run: Run::Read(|args| ttl(args, |end, _now| end.div_ceil(1_000))),
+    handler: CommandHandler::Read(|args| parse_httl(args, |end, _now| end.div_ceil(1_000))),
     ..HPERSIST
 };
 
-pub(crate) const HPEXPIRETIME: Operation = Operation {
+pub(crate) const HPEXPIRETIME: CommandSpec = CommandSpec {
     name: "HPEXPIRETIME",
     summary: "Like HEXPIRETIME, in milliseconds.",
-    run: Run::Read(|args| ttl(args, |end, _now| end)),
+    handler: CommandHandler::Read(|args| parse_httl(args, |end, _now| end)),
     ..HEXPIRETIME
 };
 
-pub(crate) const HGETEX: Operation = Operation {
+pub(crate) const HGETEX: CommandSpec = CommandSpec {
     name: "HGETEX",
-    words: "key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST] FIELDS numfields field [field ...]",
+    synopsis: "key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST] FIELDS numfields field [field ...]",
     summary: "Returns the values of hash fields and sets their expiry.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
+    category: AclCategory::Hash,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Write(|args| {
-        let (key, asked) = (args.key()?, Asked::parse(args, Width::Names)?);
+    handler: CommandHandler::Write(|args| {
+        let (key, asked) = (args.next_key()?, FieldExpiryOptions::parse(args, FieldListKind::Names)?);
         Ok(Box::new(move |edit| {
-            let (now, mut room) = (edit.now(), edit.room());
-            let values = edit.update(&key, |hash: &mut Hash| {
-                let value = |field: &Value| room.take(value(hash, field, now), INSTEAD);
+            let (now, mut room) = (edit.now(), edit.reply_budget());
+            let values = edit.update_collection(&key, |hash: &mut Hash| {
+                let value = |field: &Value| room.charge_reply(field_reply(hash, field, now), TOO_LARGE_HINT);
                 let values = asked.fields.iter().map(value).collect::<Result<_, _>>()?;
                 for field in asked.fields.iter().map(Value::as_bytes) {
                     if hash.get(field, now).is_some() {
-                        asked.end.unwrap_or(End::Same).set(hash, field, now);
+                        asked.expiry.unwrap_or(FieldExpiry::Keep).apply_to_field(hash, field, now);
                     }
                 }
                 Ok(values)
             });
-            Ok(Output::List(values?))
+            Ok(CallReply::List(values?))
         }))
     }),
 };
 
-pub(crate) const HGETDEL: Operation = Operation {
+pub(crate) const HGETDEL: CommandSpec = CommandSpec {
     name: "HGETDEL",
     summary: "Returns the values of hash fields and deletes them.",
-    run: Run::Write(|args| {
-        let (key, fields) = (args.key()?, fields(args)?);
+    handler: CommandHandler::Write(|args| {
+        let (key, fields) = (args.next_key()?, parse_trailing_fields(args)?);
         Ok(Box::new(move |edit| {
-            let (now, mut room) = (edit.now(), edit.room());
-            let values = edit.update(&key, |hash: &mut Hash| {
+            let (now, mut room) = (edit.now(), edit.reply_budget());
+            let values = edit.update_collection(&key, |hash: &mut Hash| {
                 // A field named twice is missing the second time.
                 let mut gone = BTreeSet::new();
                 let values = fields.iter().map(|field| {
                     let is_there = gone.insert(field.as_bytes());
-                    let value = if is_there { value(hash, field, now) } else { Output::Nil };
-                    room.take(value, INSTEAD)
+                    let value = if is_there { field_reply(hash, field, now) } else { CallReply::Nil };
+                    room.charge_reply(value, TOO_LARGE_HINT)
                 });
                 let values = values.collect::<Result<_, _>>()?;
                 for field in &fields {
@@ -148,88 +148,83 @@ pub(crate) const HGETDEL: Operation = Operation {
                 }
                 Ok(values)
             });
-            Ok(Output::List(values?))
+            Ok(CallReply::List(values?))
         }))
     }),
     ..HPERSIST
 };
 
-pub(crate) const HSETEX: Operation = Operation {
+pub(crate) const HSETEX: CommandSpec = CommandSpec {
     name: "HSETEX",
-    words: "key [FNX|FXX] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL] FIELDS numfields field value [field value ...]",
+    synopsis: "key [FNX|FXX] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL] FIELDS numfields field value [field value ...]",
     summary: "Sets hash fields and their expiry: with FNX only if none exists, with FXX only if all do. Returns whether they were set.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
+    category: AclCategory::Hash,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Write(|args| {
-        let (key, asked) = (args.key()?, Asked::parse(args, Width::Pairs)?);
+    handler: CommandHandler::Write(|args| {
+        let (key, asked) = (args.next_key()?, FieldExpiryOptions::parse(args, FieldListKind::Pairs)?);
         Ok(Box::new(move |edit| {
             let (now, (pairs, _)) = (edit.now(), asked.fields.as_chunks());
-            let may = edit.update(&key, |hash: &mut Hash| {
+            let may = edit.update_collection(&key, |hash: &mut Hash| {
                 let exists = |[field, _]: &[Value; 2]| hash.get(field.as_bytes(), now).is_some();
-                if asked.exist.is_some_and(|exist| pairs.iter().any(|it| exists(it) != exist)) {
+                if asked.must_exist.is_some_and(|exist| pairs.iter().any(|it| exists(it) != exist)) {
                     return Ok(false);
                 }
                 for [field, value] in pairs {
-                    hash.keep(field.as_bytes(), value.as_bytes(), now);
-                    asked.end.unwrap_or(End::Never).set(hash, field.as_bytes(), now);
+                    hash.set_keep_ttl(field.as_bytes(), value.as_bytes(), now);
+                    asked.expiry.unwrap_or(FieldExpiry::Persist).apply_to_field(hash, field.as_bytes(), now);
                 }
                 Ok(true)
             });
-            Ok(Output::Integer(may?.into()))
+            Ok(CallReply::Integer(may?.into()))
         }))
     }),
 };
 
-/// There is no such field.
-const ABSENT: i64 = -2;
-/// The field has no TTL.
-const FOR_EVER: i64 = -1;
-/// The condition does not hold.
-const REFUSED: i64 = 0;
-/// The deadline was set.
-const SET: i64 = 1;
+const NO_FIELD: i64 = -2;
+const NO_TTL: i64 = -1;
+const CONDITION_FAILED: i64 = 0;
+const DEADLINE_SET: i64 = 1;
 /// The deadline was in the past, so the field was deleted.
-const GONE: i64 = 2;
+const FIELD_DELETED: i64 = 2;
 
-const INSTEAD: &str = "ask for fewer fields at once";
-const NOT_IN_PLACE: &str = "Mandatory argument FIELDS is missing or not at the right position";
+const TOO_LARGE_HINT: &str = "ask for fewer fields at once";
+const FIELDS_MISPLACED: &str = "Mandatory argument FIELDS is missing or not at the right position";
 
-fn value(hash: &Hash, field: &Value, now: LogTime) -> Output {
+fn field_reply(hash: &Hash, field: &Value, now: LogTime) -> CallReply {
     let value = hash.get(field.as_bytes(), now);
-    value.map_or(Output::Nil, |value| Output::Bytes(value.to_bytes()))
+    value.map_or(CallReply::Nil, |value| CallReply::Bytes(value.to_bytes()))
 }
 
-/// Sets the deadline of an existing field.
-fn set_end(hash: &mut Hash, field: &[u8], end: LogTime, now: LogTime) -> i64 {
+fn set_field_deadline(hash: &mut Hash, field: &[u8], end: LogTime, now: LogTime) -> i64 {
     if now < end {
-        hash.set_end(field, end);
-        SET
+        hash.set_field_deadline(field, end);
+        DEADLINE_SET
     } else {
         hash.remove(field, now);
-        GONE
+        FIELD_DELETED
     }
 }
 
-fn expire(args: &mut Args<'_>, unit_ms: i64, of: fn(i64) -> Moment) -> Result<Write, Failure> {
-    if args.left() < 5 {
-        return Err(args.wrong_number());
+fn parse_hexpire(args: &mut ArgParser<'_>, unit_ms: i64, of: fn(i64) -> ExpiryTime) -> Result<WriteFn, Failure> {
+    if args.remaining() < 5 {
+        return Err(args.arity_error());
     }
-    let (key, moment) = (args.key()?, moment(args, unit_ms, of)?);
+    let (key, moment) = (args.next_key()?, parse_expiry(args, unit_ms, of)?);
     let (mut only, mut fields) = (None, None);
-    while 0 < args.left() {
-        let word = args.bytes()?;
-        match word.to_ascii_uppercase().as_slice() {
-            b"FIELDS" if fields.is_some() => return Err(TWICE.into()),
-            b"FIELDS" if args.left() < 2 => {
+    while 0 < args.remaining() {
+        let arg = args.next_bytes()?;
+        match arg.to_ascii_uppercase().as_slice() {
+            b"FIELDS" if fields.is_some() => return Err(FIELDS_TWICE.into()),
+            b"FIELDS" if args.remaining() < 2 => {
                 return Err("FIELDS requires at least numfields and one field argument".into());
             }
             b"FIELDS" => {
                 let none = "Parameter `numFields` should be greater than 0";
-                fields = Some(some_fields(args, none, Width::Names)?);
+                fields = Some(parse_counted_fields(args, none, FieldListKind::Names)?);
             }
             option => {
-                let option = Only::of(option).ok_or_else(|| unknown(word))?;
+                let option = ExpireCondition::from_option(option).ok_or_else(|| unknown_argument_error(arg))?;
                 if only.is_some_and(|only| only != option) {
                     return Err("Multiple condition flags specified".into());
                 }
@@ -237,108 +232,105 @@ fn expire(args: &mut Args<'_>, unit_ms: i64, of: fn(i64) -> Moment) -> Result<Wr
             }
         }
     }
-    let (only, fields) = (only.unwrap_or_default(), fields.ok_or(MISSING)?);
+    let (only, fields) = (only.unwrap_or_default(), fields.ok_or(FIELDS_MISSING)?);
     Ok(Box::new(move |edit| {
         let now = edit.now();
-        let end = moment.after(now).min(END_MAX);
-        let set = edit.update(&key, |hash: &mut Hash| {
+        let end = moment.to_deadline(now).min(FIELD_DEADLINE_MAX);
+        let set = edit.update_collection(&key, |hash: &mut Hash| {
             let expire = |field: &Value| match field.as_bytes() {
-                field if hash.get(field, now).is_none() => ABSENT,
-                field if !only.allows(hash.end(field), end) => REFUSED,
-                field => set_end(hash, field, end, now),
+                field if hash.get(field, now).is_none() => NO_FIELD,
+                field if !only.allows(hash.field_deadline(field), end) => CONDITION_FAILED,
+                field => set_field_deadline(hash, field, end, now),
             };
-            Ok(fields.iter().map(expire).map(Output::Integer).collect())
+            Ok(fields.iter().map(expire).map(CallReply::Integer).collect())
         });
-        Ok(Output::List(set?))
+        Ok(CallReply::List(set?))
     }))
 }
 
-fn ttl(args: &mut Args<'_>, show: fn(u64, u64) -> u64) -> Result<Read, Failure> {
-    let (key, fields) = (args.key()?, fields(args)?);
+fn parse_httl(args: &mut ArgParser<'_>, show: fn(u64, u64) -> u64) -> Result<ReadFn, Failure> {
+    let (key, fields) = (args.next_key()?, parse_trailing_fields(args)?);
     Ok(Box::new(move |view| {
-        let (hash, now) = (Seen::find(view, &key)?, view.now());
+        let (hash, now) = (HashReadView::find(view, &key)?, view.now());
         let left = |field: &Value| {
             let field = field.as_bytes();
-            let Some(hash) = hash.filter(|hash| hash.get(field).is_some()) else { return ABSENT };
-            hash.end(field).map_or(FOR_EVER, |end| show(end.0, now.0).cast_signed())
+            let Some(hash) = hash.filter(|hash| hash.get(field).is_some()) else { return NO_FIELD };
+            hash.field_deadline(field).map_or(NO_TTL, |end| show(end.0, now.0).cast_signed())
         };
-        Ok(Output::List(fields.iter().map(left).map(Output::Integer).collect()))
+        Ok(CallReply::List(fields.iter().map(left).map(CallReply::Integer).collect()))
     }))
 }
 
 /// Parses the remaining arguments: `FIELDS`, a count, and that many fields.
-fn fields(args: &mut Args<'_>) -> Result<Vec<Value>, Failure> {
-    if args.left() < 3 {
-        return Err(args.wrong_number());
+fn parse_trailing_fields(args: &mut ArgParser<'_>) -> Result<Vec<Value>, Failure> {
+    if args.remaining() < 3 {
+        return Err(args.arity_error());
     }
-    if args.option().as_deref() != Some("FIELDS") {
-        return Err(NOT_IN_PLACE.into());
+    if args.next_option().as_deref() != Some("FIELDS") {
+        return Err(FIELDS_MISPLACED.into());
     }
-    let count = integer(args.bytes()?).filter(|count| 0 < *count);
+    let count = parse_integer(args.next_bytes()?).filter(|count| 0 < *count);
     let count = count.ok_or("Number of fields must be a positive integer")?;
-    if usize::try_from(count) != Ok(args.left()) {
+    if usize::try_from(count) != Ok(args.remaining()) {
         return Err("The `numfields` parameter must match the number of arguments".into());
     }
-    args.values()
+    args.remaining_values()
 }
 
 /// What follows the field count.
 #[derive(Clone, Copy, Debug)]
-enum Width {
+enum FieldListKind {
     Names = 1,
-    /// Each with its value.
     Pairs = 2,
 }
 
-const MISSING: &str = "missing FIELDS argument";
-const TWICE: &str = "FIELDS keyword specified multiple times";
+const FIELDS_MISSING: &str = "missing FIELDS argument";
+const FIELDS_TWICE: &str = "FIELDS keyword specified multiple times";
 
-fn unknown(word: &[u8]) -> Failure {
-    Failure::from(format!("unknown argument: {}", String::from_utf8_lossy(word)))
+fn unknown_argument_error(arg: &[u8]) -> Failure {
+    Failure::from(format!("unknown argument: {}", String::from_utf8_lossy(arg)))
 }
 
 /// Parses a count and that many fields. Options may follow.
-fn some_fields(
-    args: &mut Args<'_>,
+fn parse_counted_fields(
+    args: &mut ArgParser<'_>,
     none: &'static str,
-    width: Width,
+    width: FieldListKind,
 ) -> Result<Vec<Value>, Failure> {
-    let count = integer(args.bytes()?).filter(|count| 0 < *count).ok_or(none)?;
+    let count = parse_integer(args.next_bytes()?).filter(|count| 0 < *count).ok_or(none)?;
     let words = usize::try_from(count).unwrap_or(usize::MAX).saturating_mul(width as usize);
-    if args.left() < words {
+    if args.remaining() < words {
         return Err(Failure::new(FailureKind::WrongArity, "wrong number of arguments"));
     }
-    (0..words).map(|_| args.value()).collect()
+    (0..words).map(|_| args.next_value()).collect()
 }
 
-/// Parses an expiry argument into a deadline.
-fn moment(args: &mut Args<'_>, unit_ms: i64, of: fn(i64) -> Moment) -> Result<Moment, Failure> {
-    let time = integer(args.bytes()?).ok_or(NOT_AN_INTEGER)?;
+fn parse_expiry(args: &mut ArgParser<'_>, unit_ms: i64, of: fn(i64) -> ExpiryTime) -> Result<ExpiryTime, Failure> {
+    let time = parse_integer(args.next_bytes()?).ok_or(NOT_AN_INTEGER)?;
     if time < 0 {
-        return Err(Failure::invalid("invalid expire time, must be >= 0"));
+        return Err(Failure::invalid_argument("invalid expire time, must be >= 0"));
     }
-    let ms = time.checked_mul(unit_ms).filter(|ms| ms.cast_unsigned() <= END_MAX.0);
-    ms.map(of).ok_or_else(|| args.invalid_expiry())
+    let ms = time.checked_mul(unit_ms).filter(|ms| ms.cast_unsigned() <= FIELD_DEADLINE_MAX.0);
+    ms.map(of).ok_or_else(|| args.invalid_expiry_error())
 }
 
 /// The expiry of the fields that a command reads or sets.
 #[derive(Clone, Copy, Debug)]
-enum End {
-    Same,
-    Never,
-    At(Moment),
+enum FieldExpiry {
+    Keep,
+    Persist,
+    At(ExpiryTime),
 }
 
-impl End {
-    /// Applies it to an existing field.
-    fn set(self, hash: &mut Hash, field: &[u8], now: LogTime) {
+impl FieldExpiry {
+    fn apply_to_field(self, hash: &mut Hash, field: &[u8], now: LogTime) {
         match self {
-            Self::Same => {}
-            Self::Never => {
+            Self::Keep => {}
+            Self::Persist => {
                 hash.persist(field);
             }
             Self::At(moment) => {
-                set_end(hash, field, moment.after(now).min(END_MAX), now);
+                set_field_deadline(hash, field, moment.to_deadline(now).min(FIELD_DEADLINE_MAX), now);
             }
         }
     }
@@ -346,55 +338,55 @@ impl End {
 
 /// The options of `HGETEX` and `HSETEX`, in any order.
 #[derive(Debug)]
-struct Asked {
+struct FieldExpiryOptions {
     /// Whether all fields must exist, or none.
-    exist: Option<bool>,
-    end: Option<End>,
+    must_exist: Option<bool>,
+    expiry: Option<FieldExpiry>,
     /// Field names, or alternating names and values.
     fields: Vec<Value>,
 }
 
-impl Asked {
-    fn parse(args: &mut Args<'_>, width: Width) -> Result<Self, Failure> {
-        if args.left() < 2 + width as usize {
-            return Err(args.wrong_number());
+impl FieldExpiryOptions {
+    fn parse(args: &mut ArgParser<'_>, width: FieldListKind) -> Result<Self, Failure> {
+        if args.remaining() < 2 + width as usize {
+            return Err(args.arity_error());
         }
-        let (mut exist, mut end, mut fields) = (None, None, None);
-        while 0 < args.left() {
-            let word = args.bytes()?;
-            let option = word.to_ascii_uppercase();
+        let (mut must_exist, mut expiry, mut fields) = (None, None, None);
+        while 0 < args.remaining() {
+            let arg = args.next_bytes()?;
+            let option = arg.to_ascii_uppercase();
             let is_end = matches!(&option[..], b"EX" | b"PX" | b"EXAT" | b"PXAT");
             match (option.as_slice(), width) {
-                (b"FIELDS", _) if fields.is_some() => return Err(TWICE.into()),
-                (b"FIELDS", _) if args.left() < 2 => return Err(args.wrong_number()),
+                (b"FIELDS", _) if fields.is_some() => return Err(FIELDS_TWICE.into()),
+                (b"FIELDS", _) if args.remaining() < 2 => return Err(args.arity_error()),
                 (b"FIELDS", _) => {
-                    fields = Some(some_fields(args, "invalid number of fields", width)?);
+                    fields = Some(parse_counted_fields(args, "invalid number of fields", width)?);
                 }
-                (b"FNX" | b"FXX", Width::Pairs) if exist.is_some() => {
+                (b"FNX" | b"FXX", FieldListKind::Pairs) if must_exist.is_some() => {
                     return Err("Only one of FXX or FNX arguments can be specified".into());
                 }
-                (b"FNX", Width::Pairs) => exist = Some(false),
-                (b"FXX", Width::Pairs) => exist = Some(true),
-                (b"PERSIST", Width::Names) if end.is_none() => end = Some(End::Never),
-                (b"KEEPTTL", Width::Pairs) if end.is_none() => end = Some(End::Same),
-                (b"PERSIST", Width::Names) | (b"KEEPTTL", Width::Pairs) => {
-                    return Err(one_end(width));
+                (b"FNX", FieldListKind::Pairs) => must_exist = Some(false),
+                (b"FXX", FieldListKind::Pairs) => must_exist = Some(true),
+                (b"PERSIST", FieldListKind::Names) if expiry.is_none() => expiry = Some(FieldExpiry::Persist),
+                (b"KEEPTTL", FieldListKind::Pairs) if expiry.is_none() => expiry = Some(FieldExpiry::Keep),
+                (b"PERSIST", FieldListKind::Names) | (b"KEEPTTL", FieldListKind::Pairs) => {
+                    return Err(conflicting_expiry_error(width));
                 }
-                _ if is_end && end.is_some() => return Err(one_end(width)),
-                _ if is_end && args.left() == 0 => return Err("missing expire time".into()),
-                (b"EX", _) => end = Some(End::At(moment(args, SECOND, Moment::In)?)),
-                (b"PX", _) => end = Some(End::At(moment(args, MILLISECOND, Moment::In)?)),
-                (b"EXAT", _) => end = Some(End::At(moment(args, SECOND, Moment::At)?)),
-                (b"PXAT", _) => end = Some(End::At(moment(args, MILLISECOND, Moment::At)?)),
-                _ => return Err(unknown(word)),
+                _ if is_end && expiry.is_some() => return Err(conflicting_expiry_error(width)),
+                _ if is_end && args.remaining() == 0 => return Err("missing expire time".into()),
+                (b"EX", _) => expiry = Some(FieldExpiry::At(parse_expiry(args, SECOND_MS, ExpiryTime::In)?)),
+                (b"PX", _) => expiry = Some(FieldExpiry::At(parse_expiry(args, MILLISECOND_MS, ExpiryTime::In)?)),
+                (b"EXAT", _) => expiry = Some(FieldExpiry::At(parse_expiry(args, SECOND_MS, ExpiryTime::At)?)),
+                (b"PXAT", _) => expiry = Some(FieldExpiry::At(parse_expiry(args, MILLISECOND_MS, ExpiryTime::At)?)),
+                _ => return Err(unknown_argument_error(arg)),
             }
         }
-        Ok(Self { exist, end, fields: fields.ok_or(MISSING)? })
+        Ok(Self { must_exist, expiry, fields: fields.ok_or(FIELDS_MISSING)? })
     }
 }
 
-fn one_end(width: Width) -> Failure {
-    let last = if matches!(width, Width::Names) { "PERSIST" } else { "KEEPTTL" };
+fn conflicting_expiry_error(width: FieldListKind) -> Failure {
+    let last = if matches!(width, FieldListKind::Names) { "PERSIST" } else { "KEEPTTL" };
     let why = format!("Only one of EX, PX, EXAT, PXAT or {last} arguments can be specified");
     Failure::from(why)
 }

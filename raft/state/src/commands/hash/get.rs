@@ -2,178 +2,182 @@
 
 use steadfast_codec::types::Key;
 
-use super::Seen;
-use crate::commands::args::Args;
+use super::HashReadView;
+use crate::commands::args::ArgParser;
 use crate::commands::cost::Cost;
-use crate::commands::scan::Names;
-use crate::commands::{Keys, Operation, Read, Run, scan};
-use crate::entry::call::Output;
+use crate::commands::scan::MemberSource;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadFn, scan};
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::View;
-use crate::permissions::Category;
-use crate::values::map::Pair;
-use crate::values::sequence::Item;
+use crate::keyspace::ReadView;
+use crate::permissions::AclCategory;
+use crate::values::map::FieldPair;
+use crate::values::sequence::ItemRef;
 
-const INSTEAD: &str = "read it in parts with HSCAN";
+const TOO_LARGE_HINT: &str = "read it in parts with HSCAN";
 
-pub(crate) const HGET: Operation = Operation {
+pub(crate) const HGET: CommandSpec = CommandSpec {
     name: "HGET",
-    words: "key field",
+    synopsis: "key field",
     summary: "Returns the value of a hash field.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
+    category: AclCategory::Hash,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS.value_reply(),
-    run: Run::Read(|args| {
-        let (key, field) = (args.key()?, args.value()?);
+    handler: CommandHandler::Read(|args| {
+        let (key, field) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |view| {
-            let hash = Seen::find(view, &key)?;
-            Ok(value(hash.and_then(|hash| hash.get(field.as_bytes()))))
+            let hash = HashReadView::find(view, &key)?;
+            Ok(value_reply(hash.and_then(|hash| hash.get(field.as_bytes()))))
         }))
     }),
 };
 
-pub(crate) const HMGET: Operation = Operation {
+pub(crate) const HMGET: CommandSpec = CommandSpec {
     name: "HMGET",
-    words: "key field [field ...]",
+    synopsis: "key field [field ...]",
     summary: "Returns the values of multiple hash fields.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
+    category: AclCategory::Hash,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS,
-    run: Run::Read(|args| {
-        let (key, fields) = (args.key()?, args.values()?);
+    handler: CommandHandler::Read(|args| {
+        let (key, fields) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |view| {
-            let (hash, mut room) = (Seen::find(view, &key)?, view.room());
+            let (hash, mut room) = (HashReadView::find(view, &key)?, view.reply_budget());
             let values = fields.iter().map(|field| {
-                let found = value(hash.and_then(|hash| hash.get(field.as_bytes())));
-                room.take(found, "ask for fewer fields at once")
+                let found = value_reply(hash.and_then(|hash| hash.get(field.as_bytes())));
+                room.charge_reply(found, "ask for fewer fields at once")
             });
-            Ok(Output::List(values.collect::<Result<_, _>>()?))
+            Ok(CallReply::List(values.collect::<Result<_, _>>()?))
         }))
     }),
 };
 
-pub(crate) const HGETALL: Operation = Operation {
+pub(crate) const HGETALL: CommandSpec = CommandSpec {
     name: "HGETALL",
-    words: "key",
+    synopsis: "key",
     summary: "Returns all fields and values of a hash.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
+    category: AclCategory::Hash,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(|args| {
-        let key = args.key()?;
+    handler: CommandHandler::Read(|args| {
+        let key = args.next_key()?;
         Ok(Box::new(move |view| {
-            let (hash, mut room) = (Seen::find(view, &key)?, view.room());
-            let pairs =
-                hash.into_iter().flat_map(|hash| hash.iter()).map(|Pair { name, value }| {
-                    let name = room.take(Output::Bytes(name.to_bytes()), INSTEAD)?;
-                    Ok((name, room.take(Output::Bytes(value.to_bytes()), INSTEAD)?))
-                });
-            Ok(Output::Map(pairs.collect::<Result<_, Failure>>()?))
+            let (hash, mut room) = (HashReadView::find(view, &key)?, view.reply_budget());
+            let pairs = hash.into_iter().flat_map(|hash| hash.iter()).map(|FieldPair { name, value }| {
+                let name = room.charge_reply(CallReply::Bytes(name.to_bytes()), TOO_LARGE_HINT)?;
+                Ok((name, room.charge_reply(CallReply::Bytes(value.to_bytes()), TOO_LARGE_HINT)?))
+            });
+            Ok(CallReply::Map(pairs.collect::<Result<_, Failure>>()?))
         }))
     }),
 };
 
-pub(crate) const HKEYS: Operation = Operation {
+pub(crate) const HKEYS: CommandSpec = CommandSpec {
     name: "HKEYS",
-    words: "key",
+    synopsis: "key",
     summary: "Returns all field names of a hash.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
+    category: AclCategory::Hash,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(|args| all(args, |pair| pair.name)),
+    handler: CommandHandler::Read(|args| parse_hkeys_or_hvals(args, |pair| pair.name)),
 };
 
-pub(crate) const HVALS: Operation = Operation {
+pub(crate) const HVALS: CommandSpec = CommandSpec {
     name: "HVALS",
-    words: "key",
+    synopsis: "key",
     summary: "Returns all values of a hash.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
+    category: AclCategory::Hash,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(|args| all(args, |pair| pair.value)),
+    handler: CommandHandler::Read(|args| parse_hkeys_or_hvals(args, |pair| pair.value)),
 };
 
-pub(crate) const HLEN: Operation = Operation {
+pub(crate) const HLEN: CommandSpec = CommandSpec {
     name: "HLEN",
-    words: "key",
+    synopsis: "key",
     summary: "Returns the number of fields in a hash.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
+    category: AclCategory::Hash,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS.short_reply(),
-    run: Run::Read(|args| {
-        let key = args.key()?;
-        Ok(Box::new(move |view| Ok(Output::count(Seen::find(view, &key)?.map_or(0, Seen::count)))))
+    handler: CommandHandler::Read(|args| {
+        let key = args.next_key()?;
+        Ok(Box::new(move |view| {
+            Ok(CallReply::from_count(HashReadView::find(view, &key)?.map_or(0, HashReadView::live_count)))
+        }))
     }),
 };
 
-pub(crate) const HEXISTS: Operation = Operation {
+pub(crate) const HEXISTS: CommandSpec = CommandSpec {
     name: "HEXISTS",
     summary: "Returns whether a hash has a field.",
     cost: Cost::KEYS,
-    run: Run::Read(|args| {
-        let (key, field) = (args.key()?, args.value()?);
+    handler: CommandHandler::Read(|args| {
+        let (key, field) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |view| {
-            let hash = Seen::find(view, &key)?;
+            let hash = HashReadView::find(view, &key)?;
             let exists = hash.is_some_and(|hash| hash.get(field.as_bytes()).is_some());
-            Ok(Output::Integer(exists.into()))
+            Ok(CallReply::Integer(exists.into()))
         }))
     }),
     ..HGET
 };
 
-pub(crate) const HSTRLEN: Operation = Operation {
+pub(crate) const HSTRLEN: CommandSpec = CommandSpec {
     name: "HSTRLEN",
     summary: "Returns the length of a hash field's value.",
     cost: Cost::KEYS,
-    run: Run::Read(|args| {
-        let (key, field) = (args.key()?, args.value()?);
+    handler: CommandHandler::Read(|args| {
+        let (key, field) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |view| {
-            let hash = Seen::find(view, &key)?;
+            let hash = HashReadView::find(view, &key)?;
             let value = hash.and_then(|hash| hash.get(field.as_bytes()));
-            Ok(Output::count(value.map_or(0, Item::len)))
+            Ok(CallReply::from_count(value.map_or(0, ItemRef::len)))
         }))
     }),
     ..HGET
 };
 
-pub(crate) const HRANDFIELD: Operation = Operation {
+pub(crate) const HRANDFIELD: CommandSpec = CommandSpec {
     name: "HRANDFIELD",
-    words: "key [count [WITHVALUES]]",
+    synopsis: "key [count [WITHVALUES]]",
     summary: "Returns random fields of a hash. A negative count allows duplicates.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
+    category: AclCategory::Hash,
+    keys: KeySpec::FIRST,
     cost: Cost::UNBOUNDED,
-    run: Run::Read(|args| {
-        scan::random(args, "WITHVALUES", names, |pair| Output::Bytes(pair.value.to_bytes()))
+    handler: CommandHandler::Read(|args| {
+        scan::parse_random_member(args, "WITHVALUES", find_field_names, |pair| CallReply::Bytes(pair.value.to_bytes()))
     }),
 };
 
-pub(crate) const HSCAN: Operation = Operation {
+pub(crate) const HSCAN: CommandSpec = CommandSpec {
     name: "HSCAN",
-    words: scan::WORDS,
+    synopsis: scan::SCAN_SYNOPSIS,
     summary: "Iterates over a hash. The cursor starts and ends at 0.",
-    category: Category::Hash,
-    keys: Keys::FIRST,
+    category: AclCategory::Hash,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(|args| {
-        scan::scan(args, names, |pair| Some(Output::Bytes(pair.value.to_bytes())))
+    handler: CommandHandler::Read(|args| {
+        scan::parse_collection_scan(args, find_field_names, |pair| Some(CallReply::Bytes(pair.value.to_bytes())))
     }),
 };
 
-fn names<'a>(view: &'a View<'_>, key: &Key) -> Result<Option<Names<'a>>, Failure> {
-    Ok(Seen::find(view, key)?.map(Names::Fields))
+fn find_field_names<'a>(view: &'a ReadView<'_>, key: &Key) -> Result<Option<MemberSource<'a>>, Failure> {
+    Ok(HashReadView::find(view, key)?.map(MemberSource::Fields))
 }
 
-fn value(value: Option<Item<'_>>) -> Output {
-    value.map_or(Output::Nil, |value| Output::Bytes(value.to_bytes()))
+fn value_reply(value: Option<ItemRef<'_>>) -> CallReply {
+    value.map_or(CallReply::Nil, |value| CallReply::Bytes(value.to_bytes()))
 }
 
-fn all(args: &mut Args<'_>, part: for<'a> fn(Pair<'a>) -> Item<'a>) -> Result<Read, Failure> {
-    let key = args.key()?;
+fn parse_hkeys_or_hvals(
+    args: &mut ArgParser<'_>,
+    part: for<'a> fn(FieldPair<'a>) -> ItemRef<'a>,
+) -> Result<ReadFn, Failure> {
+    let key = args.next_key()?;
     Ok(Box::new(move |view| {
-        let (hash, mut room) = (Seen::find(view, &key)?, view.room());
+        let (hash, mut room) = (HashReadView::find(view, &key)?, view.reply_budget());
         let pairs = hash.into_iter().flat_map(|hash| hash.iter());
-        let parts = pairs.map(|pair| room.take(Output::Bytes(part(pair).to_bytes()), INSTEAD));
-        Ok(Output::List(parts.collect::<Result<_, _>>()?))
+        let parts = pairs.map(|pair| room.charge_reply(CallReply::Bytes(part(pair).to_bytes()), TOO_LARGE_HINT));
+        Ok(CallReply::List(parts.collect::<Result<_, _>>()?))
     }))
 }

@@ -7,53 +7,49 @@ pub mod set;
 use steadfast_codec::types::{Key, LogTime};
 
 use crate::failure::Failure;
-use crate::keyspace::View;
+use crate::keyspace::ReadView;
 use crate::values::hash::Hash;
-use crate::values::map::{Map, Pair};
-use crate::values::sequence::Item;
+use crate::values::map::{FieldMap, FieldPair};
+use crate::values::sequence::ItemRef;
 
-/// A hash as a read sees it.
 #[derive(Clone, Copy, Debug)]
-pub struct Seen<'a> {
+pub struct HashReadView<'a> {
     hash: &'a Hash,
-    view: &'a View<'a>,
+    view: &'a ReadView<'a>,
 }
 
-impl<'a> Seen<'a> {
-    /// Finds the hash under a key.
-    pub fn find(view: &'a View<'_>, key: &Key) -> Result<Option<Self>, Failure> {
-        Ok(view.find::<Hash>(key)?.map(|hash| Self { hash, view }))
+impl<'a> HashReadView<'a> {
+    pub(crate) fn find(view: &'a ReadView<'_>, key: &Key) -> Result<Option<Self>, Failure> {
+        Ok(view.get_typed::<Hash>(key)?.map(|hash| Self { hash, view }))
     }
 
-    /// Returns all stored fields: [`Seen::has`] says which are unexpired.
-    pub fn stored(self) -> &'a Map {
+    /// Returns all stored fields: [`HashReadView::is_live`] says which are unexpired.
+    pub(crate) fn stored_fields(self) -> &'a FieldMap {
         &self.hash.fields
     }
 
     /// Whether a stored field is unexpired.
-    pub fn has(self, field: &[u8]) -> bool {
-        self.hash.end(field).is_none_or(|end| self.view.is_there(end))
+    pub(crate) fn is_live(self, field: &[u8]) -> bool {
+        self.hash.field_deadline(field).is_none_or(|end| self.view.is_live(end))
     }
 
-    /// Returns the number of unexpired fields.
-    pub fn count(self) -> usize {
+    pub(crate) fn live_count(self) -> usize {
         let now = self.view.now();
         // The leader's time may be ahead of the log's.
-        self.hash.latest_ended(now).map(|end| self.view.is_there(end));
-        self.hash.len() - self.hash.ended(now)
+        self.hash.last_passed_deadline(now).map(|end| self.view.is_live(end));
+        self.hash.len() - self.hash.count_expired(now)
     }
 
-    fn end(self, field: &[u8]) -> Option<LogTime> {
-        self.hash.end(field)
+    fn field_deadline(self, field: &[u8]) -> Option<LogTime> {
+        self.hash.field_deadline(field)
     }
 
-    /// Returns the value of a field.
-    pub fn get(self, field: &[u8]) -> Option<Item<'a>> {
-        self.hash.fields.get(field).filter(|_| self.has(field))
+    pub(crate) fn get(self, field: &[u8]) -> Option<ItemRef<'a>> {
+        self.hash.fields.get(field).filter(|_| self.is_live(field))
     }
 
     /// Returns the unexpired fields.
-    pub fn iter(self) -> impl Iterator<Item = Pair<'a>> {
-        self.hash.fields.iter().filter(move |pair| self.has(pair.name.bytes()))
+    pub(crate) fn iter(self) -> impl Iterator<Item = FieldPair<'a>> {
+        self.hash.fields.iter().filter(move |pair| self.is_live(pair.name.bytes()))
     }
 }

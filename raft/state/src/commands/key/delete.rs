@@ -1,63 +1,63 @@
 //! Deleting keys, by name or by prefix.
 
 use steadfast_codec::limits;
-use steadfast_codec::types::Release;
+use steadfast_codec::types::ReleaseVersion;
 
 use crate::commands::args::SYNTAX_ERROR;
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run, fit};
-use crate::entry::call::Output;
-use crate::permissions::Category;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, check_reply_size};
+use crate::entry::call::CallReply;
+use crate::permissions::AclCategory;
 
 /// Deletes a shard's keys by prefix. With `ALL`, more keys than `count` go in one step, without events. Without it, as
 /// during an upgrade from 0.2, the call is repeated until none is left.
-pub const DELPREFIX: Operation = Operation {
+pub const DELPREFIX: CommandSpec = CommandSpec {
     name: "DELPREFIX",
-    words: "prefix count [ALL]",
+    synopsis: "prefix count [ALL]",
     summary: "Deletes a shard's keys by prefix. Returns the count and whether more may remain.",
-    category: Category::Keyspace,
-    keys: Keys::NONE,
+    category: AclCategory::Keyspace,
+    keys: KeySpec::NONE,
     cost: Cost::UNBOUNDED,
-    run: Run::Write(|args| {
-        let prefix = args.bytes()?.clone();
-        let count = usize::try_from(args.integer()?).unwrap_or(0).clamp(1, limits::SCAN_VISITS_MAX);
-        let takes_all = match args.option().as_deref() {
+    handler: CommandHandler::Write(|args| {
+        let prefix = args.next_bytes()?.clone();
+        let count = usize::try_from(args.next_integer()?).unwrap_or(0).clamp(1, limits::SCAN_VISITS_MAX);
+        let takes_all = match args.next_option().as_deref() {
             None => false,
             Some("ALL") => {
-                args.since(Release::V0_3);
+                args.require_release(ReleaseVersion::V0_3);
                 true
             }
             Some(_) => return Err(SYNTAX_ERROR),
         };
         Ok(Box::new(move |edit| {
             // It declares no keys, so it could not be undone for the size of its reply.
-            fit(Output::List(vec![Output::Integer(0); 2]), edit.room().bytes())?;
-            let (keys, more) = edit.keys(&prefix, count, limits::SCAN_VISITS_MAX);
+            check_reply_size(CallReply::List(vec![CallReply::Integer(0); 2]), edit.reply_budget().remaining_bytes())?;
+            let (keys, more) = edit.keys_with_prefix(&prefix, count, limits::SCAN_VISITS_MAX);
             let (deleted, more) = if more && takes_all {
                 (edit.remove_prefix(&prefix), false)
             } else {
                 (keys.iter().filter(|key| edit.remove(key)).count(), more)
             };
-            Ok(Output::List(vec![Output::count(deleted), Output::Integer(more.into())]))
+            Ok(CallReply::List(vec![CallReply::from_count(deleted), CallReply::Integer(more.into())]))
         }))
     }),
 };
 
-pub(crate) const DEL: Operation = Operation {
+pub(crate) const DEL: CommandSpec = CommandSpec {
     name: "DEL",
-    words: "key [key ...]",
+    synopsis: "key [key ...]",
     summary: "Deletes keys and returns the number deleted.",
-    category: Category::Keyspace,
-    keys: Keys::ALL,
+    category: AclCategory::Keyspace,
+    keys: KeySpec::ALL,
     cost: Cost::ARGUMENTS.short_reply(),
-    run: Run::Write(|args| {
-        let keys = args.keys()?;
+    handler: CommandHandler::Write(|args| {
+        let keys = args.remaining_keys()?;
         Ok(Box::new(move |edit| {
             let deleted = keys.iter().filter(|key| edit.remove(key)).count();
-            Ok(Output::Integer(i64::try_from(deleted).expect("a bounded count")))
+            Ok(CallReply::Integer(i64::try_from(deleted).expect("a bounded count")))
         }))
     }),
 };
 
 /// An alias: deletion never blocks other commands here.
-pub const UNLINK: Operation = Operation { name: "UNLINK", ..DEL };
+pub(crate) const UNLINK: CommandSpec = CommandSpec { name: "UNLINK", ..DEL };

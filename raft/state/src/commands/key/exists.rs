@@ -1,71 +1,71 @@
 //! Existence and types of keys.
 
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run};
-use crate::entry::call::Output;
-use crate::permissions::Category;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
+use crate::entry::call::CallReply;
+use crate::permissions::AclCategory;
 
-pub(crate) const EXISTS: Operation = Operation {
+pub(crate) const EXISTS: CommandSpec = CommandSpec {
     name: "EXISTS",
-    words: "key [key ...]",
+    synopsis: "key [key ...]",
     summary: "Returns how many of the keys exist. A repeated key counts each time.",
-    category: Category::Keyspace,
-    keys: Keys::ALL,
+    category: AclCategory::Keyspace,
+    keys: KeySpec::ALL,
     cost: Cost::ARGUMENTS.short_reply(),
-    run: Run::Read(|args| {
-        let keys = args.keys()?;
+    handler: CommandHandler::Read(|args| {
+        let keys = args.remaining_keys()?;
         Ok(Box::new(move |view| {
             let there = keys.iter().filter(|key| view.get(key).is_some()).count();
-            Ok(Output::Integer(i64::try_from(there).expect("a bounded count")))
+            Ok(CallReply::Integer(i64::try_from(there).expect("a bounded count")))
         }))
     }),
 };
 
 /// Counts all keys.
-pub const DBSIZE: Operation = Operation {
+pub const DBSIZE: CommandSpec = CommandSpec {
     name: "DBSIZE",
-    words: "",
+    synopsis: "",
     summary: "Returns the number of keys.",
-    category: Category::Keyspace,
-    keys: Keys::NONE,
+    category: AclCategory::Keyspace,
+    keys: KeySpec::NONE,
     cost: Cost::KEYS,
-    run: Run::Read(|_args| {
-        Ok(Box::new(|view| Ok(Output::Integer(i64::try_from(view.len()).unwrap_or(i64::MAX)))))
+    handler: CommandHandler::Read(|_args| {
+        Ok(Box::new(|view| Ok(CallReply::Integer(i64::try_from(view.len()).unwrap_or(i64::MAX)))))
     }),
 };
 
 /// An alias.
-pub const TOUCH: Operation = Operation { name: "TOUCH", cost: Cost::KEYS, ..EXISTS };
+pub(crate) const TOUCH: CommandSpec = CommandSpec { name: "TOUCH", cost: Cost::KEYS, ..EXISTS };
 
 /// Returns a random key. The caller supplies the random number, because replicas must agree.
-pub const RANDOMKEY: Operation = Operation {
+pub const RANDOMKEY: CommandSpec = CommandSpec {
     name: "RANDOMKEY",
-    words: "number",
+    synopsis: "number",
     summary: "Returns a random key.",
-    category: Category::Keyspace,
-    keys: Keys::NONE,
+    category: AclCategory::Keyspace,
+    keys: KeySpec::NONE,
     cost: Cost::KEYS,
-    run: Run::Read(|args| {
-        let number = args.integer()?.cast_unsigned();
+    handler: CommandHandler::Read(|args| {
+        let number = args.next_integer()?.cast_unsigned();
         Ok(Box::new(move |view| {
-            let key = view.any(number).map(|stored| stored.to_key().into_bytes());
-            Ok(key.map_or(Output::Nil, Output::Bytes))
+            let key = view.random_key(number).map(|stored| stored.to_key().into_bytes());
+            Ok(key.map_or(CallReply::Nil, CallReply::Bytes))
         }))
     }),
 };
 
-pub(crate) const TYPE: Operation = Operation {
+pub(crate) const TYPE: CommandSpec = CommandSpec {
     name: "TYPE",
-    words: "key",
+    synopsis: "key",
     summary: "Returns a key's type: string, hash, list, set, zset, stream, MBbloom-- (Bloom filter) or none.",
-    category: Category::Keyspace,
-    keys: Keys::FIRST,
+    category: AclCategory::Keyspace,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS,
-    run: Run::Read(|args| {
-        let key = args.key()?;
+    handler: CommandHandler::Read(|args| {
+        let key = args.next_key()?;
         Ok(Box::new(move |view| {
             let of = view.get(&key).map_or("none", |stored| stored.kind().name());
-            Ok(Output::Status(of.into()))
+            Ok(CallReply::Status(of.into()))
         }))
     }),
 };

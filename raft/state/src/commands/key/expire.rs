@@ -2,96 +2,92 @@
 
 use steadfast_codec::types::{Key, LogTime};
 
-use crate::commands::args::{Args, MILLISECOND, Moment, SECOND, echoed};
+use crate::commands::args::{ArgParser, ExpiryTime, MILLISECOND_MS, SECOND_MS, truncate_for_error};
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run, Write};
-use crate::entry::call::Output;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteFn};
+use crate::entry::call::CallReply;
 use crate::failure::{Failure, FailureKind};
-use crate::keyspace::Edit;
-use crate::permissions::Category;
+use crate::keyspace::WriteView;
+use crate::permissions::AclCategory;
 
-pub(crate) const EXPIRE: Operation = Operation {
+pub(crate) const EXPIRE: CommandSpec = CommandSpec {
     name: "EXPIRE",
-    words: "key seconds [NX|XX|GT|LT]",
+    synopsis: "key seconds [NX|XX|GT|LT]",
     summary: "Sets a key's TTL in seconds.",
-    category: Category::Keyspace,
-    keys: Keys::FIRST,
+    category: AclCategory::Keyspace,
+    keys: KeySpec::FIRST,
     cost: Cost::STRINGS.short_reply(),
-    run: Run::Write(|args| expire(args, SECOND, Moment::In)),
+    handler: CommandHandler::Write(|args| parse_expire(args, SECOND_MS, ExpiryTime::In)),
 };
 
-pub(crate) const PEXPIRE: Operation = Operation {
+pub(crate) const PEXPIRE: CommandSpec = CommandSpec {
     name: "PEXPIRE",
-    words: "key milliseconds [NX|XX|GT|LT]",
+    synopsis: "key milliseconds [NX|XX|GT|LT]",
     summary: "Sets a key's TTL in milliseconds.",
-    category: Category::Keyspace,
-    keys: Keys::FIRST,
+    category: AclCategory::Keyspace,
+    keys: KeySpec::FIRST,
     cost: Cost::STRINGS.short_reply(),
-    run: Run::Write(|args| expire(args, MILLISECOND, Moment::In)),
+    handler: CommandHandler::Write(|args| parse_expire(args, MILLISECOND_MS, ExpiryTime::In)),
 };
 
-pub(crate) const EXPIREAT: Operation = Operation {
+pub(crate) const EXPIREAT: CommandSpec = CommandSpec {
     name: "EXPIREAT",
-    words: "key unix-time-seconds [NX|XX|GT|LT]",
+    synopsis: "key unix-time-seconds [NX|XX|GT|LT]",
     summary: "Sets a key's expiry as a Unix time.",
-    category: Category::Keyspace,
-    keys: Keys::FIRST,
+    category: AclCategory::Keyspace,
+    keys: KeySpec::FIRST,
     cost: Cost::STRINGS.short_reply(),
-    run: Run::Write(|args| expire(args, SECOND, Moment::At)),
+    handler: CommandHandler::Write(|args| parse_expire(args, SECOND_MS, ExpiryTime::At)),
 };
 
-pub(crate) const PEXPIREAT: Operation = Operation {
+pub(crate) const PEXPIREAT: CommandSpec = CommandSpec {
     name: "PEXPIREAT",
-    words: "key unix-time-milliseconds [NX|XX|GT|LT]",
+    synopsis: "key unix-time-milliseconds [NX|XX|GT|LT]",
     summary: "Like EXPIREAT, in milliseconds.",
-    run: Run::Write(|args| expire(args, MILLISECOND, Moment::At)),
+    handler: CommandHandler::Write(|args| parse_expire(args, MILLISECOND_MS, ExpiryTime::At)),
     ..EXPIREAT
 };
 
-const NX_ALONE: &str = "NX and XX, GT or LT options at the same time are not compatible";
+const NX_CONFLICT: &str = "NX and XX, GT or LT options at the same time are not compatible";
 
 /// A condition on the current deadline. No deadline counts as infinitely late.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Only {
+pub(crate) struct ExpireCondition {
     /// Whether there must be one.
-    some: Option<bool>,
+    has_deadline: Option<bool>,
     later: bool,
     earlier: bool,
 }
 
-impl Only {
-    /// Returns the condition of one option.
-    pub(crate) fn of(option: &[u8]) -> Option<Self> {
+impl ExpireCondition {
+    pub(crate) fn from_option(option: &[u8]) -> Option<Self> {
         let any = Self::default();
         Some(match option {
-            b"NX" => Self { some: Some(false), ..any },
-            b"XX" => Self { some: Some(true), ..any },
+            b"NX" => Self { has_deadline: Some(false), ..any },
+            b"XX" => Self { has_deadline: Some(true), ..any },
             b"GT" => Self { later: true, ..any },
             b"LT" => Self { earlier: true, ..any },
             _ => return None,
         })
     }
 
-    fn parse(args: &mut Args<'_>) -> Result<Self, Failure> {
+    fn parse(args: &mut ArgParser<'_>) -> Result<Self, Failure> {
         let mut only = Self::default();
-        while 0 < args.left() {
-            let option = echoed(args.bytes()?);
+        while 0 < args.remaining() {
+            let option = truncate_for_error(args.next_bytes()?);
             match option.to_ascii_uppercase().as_str() {
-                "NX" if only.some != Some(true) => only.some = Some(false),
-                "XX" if only.some != Some(false) => only.some = Some(true),
-                "NX" | "XX" => return Err(NX_ALONE.into()),
+                "NX" if only.has_deadline != Some(true) => only.has_deadline = Some(false),
+                "XX" if only.has_deadline != Some(false) => only.has_deadline = Some(true),
+                "NX" | "XX" => return Err(NX_CONFLICT.into()),
                 "GT" => only.later = true,
                 "LT" => only.earlier = true,
                 _ => {
-                    return Err(Failure::new(
-                        FailureKind::InvalidArgument,
-                        format!("Unsupported option {option}"),
-                    ));
+                    return Err(Failure::new(FailureKind::InvalidArgument, format!("Unsupported option {option}")));
                 }
             }
         }
-        if only.some == Some(false) && (only.later || only.earlier) {
-            return Err(NX_ALONE.into());
+        if only.has_deadline == Some(false) && (only.later || only.earlier) {
+            return Err(NX_CONFLICT.into());
         }
         if only.later && only.earlier {
             return Err("GT and LT options at the same time are not compatible".into());
@@ -103,28 +99,28 @@ impl Only {
     pub(crate) fn allows(self, before: Option<LogTime>, after: LogTime) -> bool {
         let is_later = before.is_some_and(|before| before < after);
         let is_earlier = before.is_none_or(|before| after < before);
-        self.some.is_none_or(|some| some == before.is_some())
+        self.has_deadline.is_none_or(|some| some == before.is_some())
             && (!self.later || is_later)
             && (!self.earlier || is_earlier)
     }
 }
 
-fn expire(args: &mut Args<'_>, unit_ms: i64, of: fn(i64) -> Moment) -> Result<Write, Failure> {
-    let (key, moment) = (args.key()?, args.moment(unit_ms, of)?);
-    let only = Only::parse(args)?;
+fn parse_expire(args: &mut ArgParser<'_>, unit_ms: i64, of: fn(i64) -> ExpiryTime) -> Result<WriteFn, Failure> {
+    let (key, moment) = (args.next_key()?, args.next_expiry(unit_ms, of)?);
+    let only = ExpireCondition::parse(args)?;
     Ok(Box::new(move |edit| {
-        let deadline = moment.after(edit.now());
+        let deadline = moment.to_deadline(edit.now());
         let before = edit.get(&key).map(|stored| stored.deadline());
         let may = before.is_some_and(|before| only.allows(before, deadline));
         if may {
             set_deadline(edit, &key, Some(deadline));
         }
-        Ok(Output::Integer(may.into()))
+        Ok(CallReply::Integer(may.into()))
     }))
 }
 
 /// Sets or clears the deadline of an existing key. A deadline in the past deletes it.
-pub(crate) fn set_deadline(edit: &mut Edit<'_>, key: &Key, deadline: Option<LogTime>) {
+pub(crate) fn set_deadline(edit: &mut WriteView<'_>, key: &Key, deadline: Option<LogTime>) {
     if deadline.is_some_and(|deadline| deadline <= edit.now()) {
         edit.remove(key);
     } else if deadline.is_none() {

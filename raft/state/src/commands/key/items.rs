@@ -1,94 +1,89 @@
 //! `ITEMS`: paging through any collection, for exports.
 
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run, number};
-use crate::entry::call::Output;
-use crate::permissions::Category;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, number};
+use crate::entry::call::CallReply;
+use crate::permissions::AclCategory;
 use crate::values::collection::Collection;
-use crate::values::map::Pair;
-use crate::values::sequence::Item;
-use crate::values::zset::score_of;
+use crate::values::map::FieldPair;
+use crate::values::sequence::ItemRef;
+use crate::values::zset::decode_score;
 
-pub(crate) const ITEMS: Operation = Operation {
+pub(crate) const ITEMS: CommandSpec = CommandSpec {
     name: "ITEMS",
-    words: "key place count",
+    synopsis: "key place count",
     summary: "Iterates over a collection. Returns its type, revision, next cursor, a page of elements, and any hash field expiries. The cursor starts and ends at 0.",
-    category: Category::Keyspace,
-    keys: Keys::FIRST,
+    category: AclCategory::Keyspace,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(|args| {
-        let (key, place, count) = (args.key()?, args.integer()?, args.integer()?);
+    handler: CommandHandler::Read(|args| {
+        let (key, place, count) = (args.next_key()?, args.next_integer()?, args.next_integer()?);
         let (place, count) = (place.max(0).cast_unsigned(), usize::try_from(count).unwrap_or(1));
         Ok(Box::new(move |view| {
-            let Some(stored) = view.get(&key) else { return Ok(Output::Nil) };
-            let Some(collection) = stored.collection() else { return Ok(Output::Nil) };
+            let Some(stored) = view.get(&key) else { return Ok(CallReply::Nil) };
+            let Some(collection) = stored.as_collection() else { return Ok(CallReply::Nil) };
             // Half of the reply budget: a single item may take the other half.
-            let bytes = view.room().bytes() / 2;
+            let bytes = view.reply_budget().remaining_bytes() / 2;
             let (items, next) = match collection {
                 Collection::List(list) => {
                     let start = usize::try_from(place).unwrap_or(usize::MAX).min(list.len());
                     let mut room = bytes;
-                    let fits = |item: &Item<'_>| {
+                    let fits = |item: &ItemRef<'_>| {
                         let fits = 0 < room;
                         room = room.saturating_sub(item.len());
                         fits
                     };
                     let items = list.range(start..list.len()).take(count.max(1)).take_while(fits);
-                    let items: Vec<_> = items.map(|item| Output::Bytes(item.to_bytes())).collect();
+                    let items: Vec<_> = items.map(|item| CallReply::Bytes(item.to_bytes())).collect();
                     let next = start + items.len();
                     (items, if next == list.len() { 0 } else { next as u64 })
                 }
                 Collection::Hash(hash) => {
-                    let value = |value: Item<'_>| Some(Output::Bytes(value.to_bytes()));
-                    let has = |name: &[u8]| hash.end(name).is_none_or(|end| view.is_there(end));
-                    shown(hash.fields().scan(place, count, bytes), has, value)
+                    let value = |value: ItemRef<'_>| Some(CallReply::Bytes(value.to_bytes()));
+                    let has = |name: &[u8]| hash.field_deadline(name).is_none_or(|end| view.is_live(end));
+                    render_page(hash.fields().scan(place, count, bytes), has, value)
                 }
-                Collection::Set(set) => shown(set.scan(place, count, bytes), |_| true, |_| None),
+                Collection::Set(set) => render_page(set.scan(place, count, bytes), |_| true, |_| None),
                 Collection::SortedSet(set) => {
-                    let score = |score: Item<'_>| number::shown(score_of(score.bytes()));
-                    let score = |it: Item<'_>| Some(Output::Number(score(it)));
-                    shown(set.by_name().scan(place, count, bytes), |_| true, score)
+                    let score = |score: ItemRef<'_>| number::format_float(decode_score(score.bytes()));
+                    let score = |it: ItemRef<'_>| Some(CallReply::Number(score(it)));
+                    render_page(set.by_name().scan(place, count, bytes), |_| true, score)
                 }
                 Collection::Bloom(filter) => {
-                    let (parts, next) = filter.part(place, count, bytes);
-                    (parts.into_iter().map(|it| Output::Bytes(it.to_bytes())).collect(), next)
+                    let (parts, next) = filter.export_page(place, count, bytes);
+                    (parts.into_iter().map(|it| CallReply::Bytes(it.to_bytes())).collect(), next)
                 }
                 Collection::Stream(stream) => {
-                    let (parts, next) = stream.part(place, count, bytes);
-                    (parts.into_iter().map(|it| Output::Bytes(it.to_bytes())).collect(), next)
+                    let (parts, next) = stream.export_page(place, count, bytes);
+                    (parts.into_iter().map(|it| CallReply::Bytes(it.to_bytes())).collect(), next)
                 }
             };
-            let number = |number: u64| Output::Integer(number.cast_signed());
-            let mut parts = vec![
-                Output::Status(stored.kind().name().into()),
-                number(stored.revision().0),
-                number(next),
-            ];
+            let number = |number: u64| CallReply::Integer(number.cast_signed());
+            let mut parts =
+                vec![CallReply::Status(stored.kind().name().into()), number(stored.revision().0), number(next)];
             if let Collection::Hash(hash) = collection
-                && hash.ends().is_some()
+                && hash.deadlines().is_some()
             {
-                let end = |field: &Output| {
-                    let Output::Bytes(field) = field else { unreachable!("fields are bytes") };
-                    number(hash.end(field).map_or(0, |end| end.0))
+                let end = |field: &CallReply| {
+                    let CallReply::Bytes(field) = field else { unreachable!("fields are bytes") };
+                    number(hash.field_deadline(field).map_or(0, |end| end.0))
                 };
                 let ends = items.iter().step_by(2).map(end).collect();
-                parts.extend([Output::List(items), Output::List(ends)]);
+                parts.extend([CallReply::List(items), CallReply::List(ends)]);
             } else {
-                parts.push(Output::List(items));
+                parts.push(CallReply::List(items));
             }
-            Ok(Output::List(parts))
+            Ok(CallReply::List(parts))
         }))
     }),
 };
 
 /// Returns the existing items of a page, with their values, and the next cursor.
-fn shown(
-    (page, next): (Vec<Pair<'_>>, u64),
+fn render_page(
+    (page, next): (Vec<FieldPair<'_>>, u64),
     has: impl Fn(&[u8]) -> bool,
-    value: impl Fn(Item<'_>) -> Option<Output>,
-) -> (Vec<Output>, u64) {
-    let shown = |pair: Pair<'_>| {
-        std::iter::once(Output::Bytes(pair.name.to_bytes())).chain(value(pair.value))
-    };
+    value: impl Fn(ItemRef<'_>) -> Option<CallReply>,
+) -> (Vec<CallReply>, u64) {
+    let shown = |pair: FieldPair<'_>| std::iter::once(CallReply::Bytes(pair.name.to_bytes())).chain(value(pair.value));
     (page.into_iter().filter(|pair| has(pair.name.bytes())).flat_map(shown).collect(), next)
 }

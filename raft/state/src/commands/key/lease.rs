@@ -10,32 +10,32 @@ use steadfast_codec::limits;
 use steadfast_codec::types::TtlMs;
 
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run};
-use crate::entry::call::Output;
-use crate::permissions::Category;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
+use crate::entry::call::CallReply;
+use crate::permissions::AclCategory;
 
-pub(crate) const MISSLEASE: Operation = Operation {
+pub(crate) const MISSLEASE: CommandSpec = CommandSpec {
     name: "MISSLEASE",
-    words: "key milliseconds",
+    synopsis: "key milliseconds",
     summary: "Grants one client a lease to fill a missing key. Returns the version to write with, minus the time left on another client's lease, or nil if the key exists.",
-    category: Category::String,
-    keys: Keys::FIRST,
+    category: AclCategory::String,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Write(|args| {
-        let key = args.key()?;
-        let ms = u64::try_from(args.integer()?).unwrap_or(0);
+    handler: CommandHandler::Write(|args| {
+        let key = args.next_key()?;
+        let ms = u64::try_from(args.next_integer()?).unwrap_or(0);
         if !(1..=limits::LEASE_MS_MAX).contains(&ms) {
             return Err("a lease lasts between 1 ms and an hour".into());
         }
         Ok(Box::new(move |edit| {
             if edit.get(&key).is_some() {
-                return Ok(Output::Nil);
+                return Ok(CallReply::Nil);
             }
             if let Some(deadline) = edit.leased_until(&key) {
-                return Ok(Output::Integer(-(deadline.0 - edit.now().0).cast_signed()));
+                return Ok(CallReply::Integer(-(deadline.0 - edit.now().0).cast_signed()));
             }
-            let deadline = edit.deadline(TtlMs(ms));
-            Ok(Output::Integer(edit.lease(&key, deadline).0.cast_signed()))
+            let deadline = edit.deadline_after(TtlMs(ms));
+            Ok(CallReply::Integer(edit.grant_lease(&key, deadline).0.cast_signed()))
         }))
     }),
 };

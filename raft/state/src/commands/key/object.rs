@@ -1,92 +1,86 @@
 //! A key's encoding and memory usage.
 
-use crate::commands::args::{SYNTAX_ERROR, integer};
+use crate::commands::args::{SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run};
-use crate::entry::call::Output;
-use crate::keyspace::counted_bytes;
-use crate::keyspace::stored::Stored;
-use crate::permissions::Category;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
+use crate::entry::call::CallReply;
+use crate::keyspace::accounted_bytes;
+use crate::keyspace::stored::StoredKey;
+use crate::permissions::AclCategory;
 use crate::values::collection::Collection;
-use crate::values::map::{Map, Pair};
+use crate::values::map::{FieldMap, FieldPair};
 
 /// Longest value that Redis embeds in its object header.
 const EMBEDDED_BYTES_MAX: usize = 44;
 /// Most items of a collection that it packs, and most bytes of each.
-const PACKED_MAX: usize = 128;
+const PACKED_ITEMS_MAX: usize = 128;
 const PACKED_BYTES_MAX: usize = 64;
-/// Most members of an intset.
-const NUMBERS_MAX: usize = 512;
+const INTSET_MEMBERS_MAX: usize = 512;
 
-pub(crate) const OBJECT: Operation = Operation {
+pub(crate) const OBJECT: CommandSpec = CommandSpec {
     name: "OBJECT",
-    words: "ENCODING|REFCOUNT key",
+    synopsis: "ENCODING|REFCOUNT key",
     summary: "Returns the encoding Redis would use, such as int, embstr, raw, listpack or hashtable.",
-    category: Category::Keyspace,
-    keys: Keys::SECOND,
+    category: AclCategory::Keyspace,
+    keys: KeySpec::SECOND,
     cost: Cost::KEYS,
-    run: Run::Read(|args| {
-        let what =
-            args.subcommand(&["ENCODING", "REFCOUNT", "IDLETIME", "FREQ"].map(|it| (it, "key")))?;
-        let key = args.key()?;
+    handler: CommandHandler::Read(|args| {
+        let what = args.next_subcommand(&["ENCODING", "REFCOUNT", "IDLETIME", "FREQ"].map(|it| (it, "key")))?;
+        let key = args.next_key()?;
         match what {
             "ENCODING" => {}
             "REFCOUNT" => {
-                return Ok(Box::new(move |view| {
-                    Ok(view.get(&key).map_or(Output::Nil, |_| Output::Integer(1)))
-                }));
+                return Ok(Box::new(move |view| Ok(view.get(&key).map_or(CallReply::Nil, |_| CallReply::Integer(1)))));
             }
             _idletime_or_freq => return Err("reads are not kept count of".into()),
         }
         Ok(Box::new(move |view| {
-            let Some(stored) = view.get(&key) else { return Ok(Output::Nil) };
-            Ok(Output::Bytes(encoding(stored).into()))
+            let Some(stored) = view.get(&key) else { return Ok(CallReply::Nil) };
+            Ok(CallReply::Bytes(object_encoding(stored).into()))
         }))
     }),
 };
 
-pub(crate) const MEMORY: Operation = Operation {
+pub(crate) const MEMORY: CommandSpec = CommandSpec {
     name: "MEMORY",
-    words: "USAGE key [SAMPLES count]",
+    synopsis: "USAGE key [SAMPLES count]",
     summary: "Returns the memory usage of a key in bytes.",
-    category: Category::Keyspace,
-    keys: Keys::SECOND,
+    category: AclCategory::Keyspace,
+    keys: KeySpec::SECOND,
     cost: Cost::KEYS,
-    run: Run::Read(|args| {
-        args.subcommand(&[("USAGE", "key [SAMPLES count]")])?;
-        let key = args.key()?;
-        while let Some(option) = args.option() {
-            if option != "SAMPLES" || args.option_integer()? < 0 {
+    handler: CommandHandler::Read(|args| {
+        args.next_subcommand(&[("USAGE", "key [SAMPLES count]")])?;
+        let key = args.next_key()?;
+        while let Some(option) = args.next_option() {
+            if option != "SAMPLES" || args.next_option_integer()? < 0 {
                 return Err(SYNTAX_ERROR);
             }
         }
         Ok(Box::new(move |view| {
-            let bytes = view.get(&key).map(|it| i64::try_from(counted_bytes(it)).expect("bounded"));
-            Ok(bytes.map_or(Output::Nil, Output::Integer))
+            let bytes = view.get(&key).map(|it| i64::try_from(accounted_bytes(it)).expect("bounded"));
+            Ok(bytes.map_or(CallReply::Nil, CallReply::Integer))
         }))
     }),
 };
 
-fn encoding(stored: &Stored) -> &'static str {
+fn object_encoding(stored: &StoredKey) -> &'static str {
     let collection = match stored {
-        Stored::Plain(plain) => {
+        StoredKey::String(plain) => {
             let value = plain.value_bytes();
             return match value.len() {
-                _ if integer(value).is_some() => "int",
+                _ if parse_integer(value).is_some() => "int",
                 ..=EMBEDDED_BYTES_MAX => "embstr",
                 _ => "raw",
             };
         }
-        Stored::Collected(collected) => &collected.collection,
+        StoredKey::Collection(collected) => &collected.collection,
     };
-    let is_small = |pair: Pair<'_>| {
-        pair.name.len() <= PACKED_BYTES_MAX && pair.value.len() <= PACKED_BYTES_MAX
-    };
-    let is_packed = |map: &Map| map.len() <= PACKED_MAX && map.iter().all(is_small);
+    let is_small = |pair: FieldPair<'_>| pair.name.len() <= PACKED_BYTES_MAX && pair.value.len() <= PACKED_BYTES_MAX;
+    let is_packed = |map: &FieldMap| map.len() <= PACKED_ITEMS_MAX && map.iter().all(is_small);
     match collection {
         Collection::List(_) => "quicklist",
         Collection::Hash(hash) if is_packed(hash.fields()) => {
-            if hash.ends().is_some() {
+            if hash.deadlines().is_some() {
                 "listpackex"
             } else {
                 "listpack"
@@ -94,8 +88,8 @@ fn encoding(stored: &Stored) -> &'static str {
         }
         Collection::Hash(_) => "hashtable",
         Collection::Set(set) => {
-            let are_numbers = || set.iter().all(|it| integer(it.name.bytes()).is_some());
-            if set.len() <= NUMBERS_MAX && are_numbers() { "intset" } else { "hashtable" }
+            let are_numbers = || set.iter().all(|it| parse_integer(it.name.bytes()).is_some());
+            if set.len() <= INTSET_MEMBERS_MAX && are_numbers() { "intset" } else { "hashtable" }
         }
         Collection::SortedSet(set) if is_packed(set.by_name()) => "listpack",
         Collection::SortedSet(_) => "skiplist",

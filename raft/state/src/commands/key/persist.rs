@@ -2,25 +2,25 @@
 
 use super::expire::set_deadline;
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run};
-use crate::entry::call::Output;
-use crate::permissions::Category;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
+use crate::entry::call::CallReply;
+use crate::permissions::AclCategory;
 
-pub(crate) const PERSIST: Operation = Operation {
+pub(crate) const PERSIST: CommandSpec = CommandSpec {
     name: "PERSIST",
-    words: "key",
+    synopsis: "key",
     summary: "Removes a key's TTL.",
-    category: Category::Keyspace,
-    keys: Keys::FIRST,
+    category: AclCategory::Keyspace,
+    keys: KeySpec::FIRST,
     cost: Cost::STRINGS.short_reply(),
-    run: Run::Write(|args| {
-        let key = args.key()?;
+    handler: CommandHandler::Write(|args| {
+        let key = args.next_key()?;
         Ok(Box::new(move |edit| {
             let expires = edit.get(&key).is_some_and(|stored| stored.deadline().is_some());
             if expires {
                 set_deadline(edit, &key, None);
             }
-            Ok(Output::Integer(expires.into()))
+            Ok(CallReply::Integer(expires.into()))
         }))
     }),
 };

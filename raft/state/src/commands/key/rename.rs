@@ -2,66 +2,66 @@
 
 use steadfast_codec::types::Key;
 
-use crate::commands::args::{SYNTAX_ERROR, database};
+use crate::commands::args::{SYNTAX_ERROR, check_db_index};
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run};
-use crate::entry::call::Output;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::Edit;
-use crate::permissions::Category;
+use crate::keyspace::WriteView;
+use crate::permissions::AclCategory;
 
-pub(crate) const RENAME: Operation = Operation {
+pub(crate) const RENAME: CommandSpec = CommandSpec {
     name: "RENAME",
-    words: "key newkey",
+    synopsis: "key newkey",
     summary: "Renames a key, overwriting the destination.",
-    category: Category::Keyspace,
-    keys: Keys::TWO,
+    category: AclCategory::Keyspace,
+    keys: KeySpec::TWO,
     cost: Cost::KEYS.short_reply(),
-    run: Run::Write(|args| {
-        let (from, to) = (args.key()?, args.key()?);
-        Ok(Box::new(move |edit| rename(edit, &from, &to, true).map(|_moved| Output::Done)))
+    handler: CommandHandler::Write(|args| {
+        let (from, to) = (args.next_key()?, args.next_key()?);
+        Ok(Box::new(move |edit| rename_key(edit, &from, &to, true).map(|_moved| CallReply::Done)))
     }),
 };
 
-pub(crate) const RENAMENX: Operation = Operation {
+pub(crate) const RENAMENX: CommandSpec = CommandSpec {
     name: "RENAMENX",
     summary: "Renames a key only if the destination does not exist.",
     cost: Cost::KEYS,
-    run: Run::Write(|args| {
-        let (from, to) = (args.key()?, args.key()?);
-        Ok(Box::new(move |edit| Ok(Output::Integer(rename(edit, &from, &to, false)?.into()))))
+    handler: CommandHandler::Write(|args| {
+        let (from, to) = (args.next_key()?, args.next_key()?);
+        Ok(Box::new(move |edit| Ok(CallReply::Integer(rename_key(edit, &from, &to, false)?.into()))))
     }),
     ..RENAME
 };
 
-pub(crate) const COPY: Operation = Operation {
+pub(crate) const COPY: CommandSpec = CommandSpec {
     name: "COPY",
-    words: "source destination [DB 0] [REPLACE]",
+    synopsis: "source destination [DB 0] [REPLACE]",
     summary: "Copies a key. Overwrites the destination only with REPLACE.",
-    category: Category::Keyspace,
-    keys: Keys::TWO,
+    category: AclCategory::Keyspace,
+    keys: KeySpec::TWO,
     cost: Cost::KEYS,
-    run: Run::Copy(|args| {
-        let (from, to) = (args.key()?, args.key()?);
+    handler: CommandHandler::Copy(|args| {
+        let (from, to) = (args.next_key()?, args.next_key()?);
         let mut replace = false;
-        while let Some(option) = args.option() {
+        while let Some(option) = args.next_option() {
             match &*option {
                 "REPLACE" => replace = true,
-                "DB" if 0 < args.left() => database(args.bytes()?)?,
+                "DB" if 0 < args.remaining() => check_db_index(args.next_bytes()?)?,
                 _ => return Err(SYNTAX_ERROR),
             }
         }
         if from == to {
-            return Err(Failure::invalid("source and destination objects are the same"));
+            return Err(Failure::invalid_argument("source and destination objects are the same"));
         }
         Ok(Box::new(move |edit| {
-            let copied = (replace || edit.get(&to).is_none()) && copy(edit, &from, &to);
-            Ok(Output::Integer(copied.into()))
+            let copied = (replace || edit.get(&to).is_none()) && copy_key(edit, &from, &to);
+            Ok(CallReply::Integer(copied.into()))
         }))
     }),
 };
 
-fn rename(edit: &mut Edit<'_>, from: &Key, to: &Key, replace: bool) -> Result<bool, Failure> {
+fn rename_key(edit: &mut WriteView<'_>, from: &Key, to: &Key, replace: bool) -> Result<bool, Failure> {
     if edit.get(from).is_none() {
         return Err("no such key".into());
     }
@@ -69,14 +69,14 @@ fn rename(edit: &mut Edit<'_>, from: &Key, to: &Key, replace: bool) -> Result<bo
         return Ok(false);
     }
     if from != to {
-        copy(edit, from, to);
+        copy_key(edit, from, to);
         edit.remove(from);
     }
     Ok(true)
 }
 
 /// Copies a value with its deadline. Returns whether there was one.
-fn copy(edit: &mut Edit<'_>, from: &Key, to: &Key) -> bool {
+fn copy_key(edit: &mut WriteView<'_>, from: &Key, to: &Key) -> bool {
     let Some(stored) = edit.get(from) else { return false };
     let (content, deadline) = (stored.content(), stored.deadline());
     edit.put_content(to, content, deadline);

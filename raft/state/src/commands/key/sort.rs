@@ -12,62 +12,59 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use steadfast_codec::types::{Key, Slot};
 
-use crate::commands::args::{Args, SYNTAX_ERROR};
+use crate::commands::args::{ArgParser, SYNTAX_ERROR};
 use crate::commands::cost::Cost;
-use crate::commands::hash::Seen;
-use crate::commands::number::float;
-use crate::commands::{Keys, Operation, Run};
-use crate::entry::call::{Call, Output};
+use crate::commands::hash::HashReadView;
+use crate::commands::number::parse_float;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
+use crate::entry::call::{CallReply, RedisCall};
 use crate::failure::{Failure, WRONG_TYPE};
-use crate::keyspace::View;
-use crate::permissions::Category;
-use crate::values::collection::{Collection, Content};
+use crate::keyspace::ReadView;
+use crate::permissions::AclCategory;
+use crate::values::collection::{Collection, KeyContent};
 use crate::values::list::List;
 
-pub(crate) const SORT: Operation = Operation {
+pub(crate) const SORT: CommandSpec = CommandSpec {
     name: "SORT",
-    words: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA] [STORE destination]",
+    synopsis: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA] [STORE destination]",
     summary: "Sorts a list, set or sorted set, by its elements or by external keys. Returns the result, or stores it as a list and returns its length.",
-    category: Category::Keyspace,
-    keys: Keys::SORTED,
+    category: AclCategory::Keyspace,
+    keys: KeySpec::SORTED,
     cost: Cost::KEYS,
-    run: Run::Copy(|args| {
-        let mut sort = Sort::parse(args, true)?;
+    handler: CommandHandler::Copy(|args| {
+        let mut sort = SortArgs::parse(args, true)?;
         let destination = sort.destination.take();
         Ok(Box::new(move |edit| {
-            let Some(destination) = destination else { return sort.answer(&edit.view()) };
-            let (mut list, view) = (List::default(), edit.view());
-            for item in sort.sorted(&view, true)? {
-                sort.told(&view, &item)
-                    .into_iter()
-                    .for_each(|it| list.push(&it.unwrap_or_default()));
+            let Some(destination) = destination else { return sort.build_reply(&edit.read_view()) };
+            let (mut list, view) = (List::default(), edit.read_view());
+            for item in sort.sorted_items(&view, true)? {
+                sort.project_item(&view, &item).into_iter().for_each(|it| list.push(&it.unwrap_or_default()));
             }
             let count = list.len();
-            edit.put_content(&destination, Content::Collection(list.into()), None);
-            Ok(Output::count(count))
+            edit.put_content(&destination, KeyContent::Collection(list.into()), None);
+            Ok(CallReply::from_count(count))
         }))
     }),
 };
 
 /// Sorts. A [`SORT`] that stores nothing becomes this.
-pub(crate) const SORT_RO: Operation = Operation {
+pub(crate) const SORT_RO: CommandSpec = CommandSpec {
     name: "SORT_RO",
-    words: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA]",
+    synopsis: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC|DESC] [ALPHA]",
     summary: "Read-only variant of SORT.",
     cost: Cost::UNBOUNDED.searching(),
-    run: Run::Read(|args| {
-        let sort = Sort::parse(args, false)?;
-        Ok(Box::new(move |view| sort.answer(view)))
+    handler: CommandHandler::Read(|args| {
+        let sort = SortArgs::parse(args, false)?;
+        Ok(Box::new(move |view| sort.build_reply(view)))
     }),
     ..SORT
 };
 
 /// In a pattern: the item.
-const ITEM: &[u8] = b"#";
+const SELF_PATTERN: &[u8] = b"#";
 
-/// Returns the options with their arguments.
-fn options(words: &[Bytes]) -> impl Iterator<Item = (Vec<u8>, &Bytes)> {
-    let mut rest = words.get(1..).unwrap_or_default().iter();
+fn option_pairs(args: &[Bytes]) -> impl Iterator<Item = (Vec<u8>, &Bytes)> {
+    let mut rest = args.get(1..).unwrap_or_default().iter();
     std::iter::from_fn(move || {
         loop {
             let option = rest.next()?.to_ascii_uppercase();
@@ -81,29 +78,29 @@ fn options(words: &[Bytes]) -> impl Iterator<Item = (Vec<u8>, &Bytes)> {
 }
 
 /// Returns the keys that options name, and the patterns of keys.
-pub fn keys(words: &[Bytes]) -> impl Iterator<Item = &Bytes> {
-    let is_key = |(option, word): &(Vec<u8>, &Bytes)| option == b"STORE" || word.contains(&b'*');
-    options(words).filter(is_key).map(|(_, word)| word)
+pub(crate) fn option_keys(args: &[Bytes]) -> impl Iterator<Item = &Bytes> {
+    let is_key = |(option, arg): &(Vec<u8>, &Bytes)| option == b"STORE" || arg.contains(&b'*');
+    option_pairs(args).filter(is_key).map(|(_, arg)| arg)
 }
 
 /// Turns a call that stores nothing into a read, which needs no log entry.
-pub fn reading(mut call: Call) -> Call {
-    let is_sort = Operation::numbered(call.operation).is_some_and(|it| it.name == SORT.name);
-    if is_sort && options(&call.words).all(|(option, _)| option != b"STORE") {
-        call.operation = Operation::named(SORT_RO.name.as_bytes()).expect("it is listed").0;
+pub fn to_read_only(mut call: RedisCall) -> RedisCall {
+    let is_sort = CommandSpec::by_number(call.operation).is_some_and(|it| it.name == SORT.name);
+    if is_sort && option_pairs(&call.args).all(|(option, _)| option != b"STORE") {
+        call.operation = CommandSpec::by_name(SORT_RO.name.as_bytes()).expect("it is listed").0;
     }
     call
 }
 
 /// Checks that patterns name keys of this slot, with Redis Cluster's errors.
-pub fn check_patterns(words: &[Bytes], slot: Slot) -> Result<(), Failure> {
-    for (option, pattern) in options(words) {
+pub fn check_patterns(args: &[Bytes], slot: Slot) -> Result<(), Failure> {
+    for (option, pattern) in option_pairs(args) {
         if option == b"STORE" || !pattern.contains(&b'*') {
             continue;
         }
         // Another item in place of the star changes the slot, unless the star is outside the hash tag.
         let other = pattern.iter().map(|byte| if *byte == b'*' { b'+' } else { *byte });
-        let slots = [Slot::of_bytes(pattern), Slot::of_bytes(&other.collect::<Vec<_>>())];
+        let slots = [Slot::for_key_bytes(pattern), Slot::for_key_bytes(&other.collect::<Vec<_>>())];
         if slots != [slot; 2] {
             let option = String::from_utf8_lossy(&option);
             return Err(format!("{option} option of SORT denied in cluster mode when keys formed by the pattern may be in different slots.").into());
@@ -113,7 +110,7 @@ pub fn check_patterns(words: &[Bytes], slot: Slot) -> Result<(), Failure> {
 }
 
 #[derive(Debug)]
-struct Sort {
+struct SortArgs {
     key: Key,
     /// The pattern to sort by, if not the items themselves.
     by: Option<Bytes>,
@@ -126,57 +123,56 @@ struct Sort {
 }
 
 /// An item with its sort key. Items without one come first.
-struct Weighed {
+struct SortItem {
     item: Bytes,
     number: f64,
     text: Option<Bytes>,
 }
 
-impl Sort {
-    fn parse(args: &mut Args<'_>, may_store: bool) -> Result<Self, Failure> {
-        let (key, by, get) = (args.key()?, None, Vec::new());
+impl SortArgs {
+    fn parse(args: &mut ArgParser<'_>, may_store: bool) -> Result<Self, Failure> {
+        let (key, by, get) = (args.next_key()?, None, Vec::new());
         let (limit, destination) = (None, None);
         let mut sort = Self { key, by, get, limit, descending: false, alpha: false, destination };
-        while let Some(option) = args.option() {
+        while let Some(option) = args.next_option() {
             match option.as_str() {
                 "ASC" => sort.descending = false,
                 "DESC" => sort.descending = true,
                 "ALPHA" => sort.alpha = true,
-                "LIMIT" if 1 < args.left() => {
-                    sort.limit = Some((args.integer()?, args.integer()?));
+                "LIMIT" if 1 < args.remaining() => {
+                    sort.limit = Some((args.next_integer()?, args.next_integer()?));
                 }
-                "BY" if 0 < args.left() => sort.by = Some(args.bytes()?.clone()),
-                "GET" if 0 < args.left() => sort.get.push(args.bytes()?.clone()),
-                "STORE" if may_store && 0 < args.left() => sort.destination = Some(args.key()?),
+                "BY" if 0 < args.remaining() => sort.by = Some(args.next_bytes()?.clone()),
+                "GET" if 0 < args.remaining() => sort.get.push(args.next_bytes()?.clone()),
+                "STORE" if may_store && 0 < args.remaining() => sort.destination = Some(args.next_key()?),
                 _ => return Err(SYNTAX_ERROR),
             }
         }
         Ok(sort)
     }
 
-    fn answer(&self, view: &View<'_>) -> Result<Output, Failure> {
-        let (mut room, mut told) = (view.room(), Vec::new());
-        for item in self.sorted(view, false)? {
-            for it in self.told(view, &item) {
-                let it = it.map_or(Output::Nil, Output::Bytes);
-                told.push(room.take(it, "ask for a part with LIMIT")?);
+    fn build_reply(&self, view: &ReadView<'_>) -> Result<CallReply, Failure> {
+        let (mut room, mut told) = (view.reply_budget(), Vec::new());
+        for item in self.sorted_items(view, false)? {
+            for it in self.project_item(view, &item) {
+                let it = it.map_or(CallReply::Nil, CallReply::Bytes);
+                told.push(room.charge_reply(it, "ask for a part with LIMIT")?);
             }
         }
-        Ok(Output::List(told))
+        Ok(CallReply::List(told))
     }
 
     /// Returns the reply for an item: itself, or the value of each pattern.
-    fn told(&self, view: &View<'_>, item: &Bytes) -> Vec<Option<Bytes>> {
+    fn project_item(&self, view: &ReadView<'_>, item: &Bytes) -> Vec<Option<Bytes>> {
         if self.get.is_empty() {
             return vec![Some(item.clone())];
         }
-        self.get.iter().map(|pattern| found(view, pattern, item)).collect()
+        self.get.iter().map(|pattern| lookup_pattern(view, pattern, item)).collect()
     }
 
-    /// Returns the items that are asked for, in order.
-    fn sorted(&self, view: &View<'_>, stores: bool) -> Result<Vec<Bytes>, Failure> {
+    fn sorted_items(&self, view: &ReadView<'_>, stores: bool) -> Result<Vec<Bytes>, Failure> {
         let Some(stored) = view.get(&self.key) else { return Ok(Vec::new()) };
-        let collection = stored.collection().ok_or(WRONG_TYPE)?;
+        let collection = stored.as_collection().ok_or(WRONG_TYPE)?;
         // A pattern without a star disables sorting. A stored result still has a defined order.
         let is_set = matches!(collection, Collection::Set(_));
         let by = self.by.as_ref();
@@ -186,19 +182,17 @@ impl Sort {
             _ => (by.filter(|_| !any_order), any_order, self.alpha),
         };
         let patterns = usize::from(by.is_some()) + self.get.len();
-        view.visits().take(collection.len().saturating_mul(1 + patterns))?;
+        view.visit_budget().charge(collection.len().saturating_mul(1 + patterns))?;
         let mut items: Vec<Bytes> = match collection {
             Collection::List(list) => list.iter().map(|item| item.to_bytes()).collect(),
             Collection::Set(set) => set.iter().map(|it| it.name.to_bytes()).collect(),
-            Collection::SortedSet(set) => {
-                set.range(0..set.len()).map(|it| it.member.to_bytes()).collect()
-            }
+            Collection::SortedSet(set) => set.range(0..set.len()).map(|it| it.member.to_bytes()).collect(),
             Collection::Hash(_) | Collection::Stream(_) | Collection::Bloom(_) => {
                 return Err(WRONG_TYPE);
             }
         };
         if !any_order {
-            let weighed = items.into_iter().map(|item| weigh(view, by, alpha, item));
+            let weighed = items.into_iter().map(|item| to_sort_item(view, by, alpha, item));
             let mut weighed = weighed.collect::<Result<Vec<_>, Failure>>()?;
             weighed.sort_by(|a, b| a.compare(b, alpha, by.is_some()));
             items = weighed.into_iter().map(|it| it.item).collect();
@@ -213,27 +207,22 @@ impl Sort {
     }
 }
 
-fn weigh(
-    view: &View<'_>,
-    by: Option<&Bytes>,
-    alpha: bool,
-    item: Bytes,
-) -> Result<Weighed, Failure> {
+fn to_sort_item(view: &ReadView<'_>, by: Option<&Bytes>, alpha: bool, item: Bytes) -> Result<SortItem, Failure> {
     let text = match by {
-        Some(by) => found(view, by, &item),
+        Some(by) => lookup_pattern(view, by, &item),
         None => Some(item.clone()),
     };
     let number = match &text {
         // As in C, an empty string parses as 0.
         Some(text) if !alpha && !text.is_empty() => {
-            float(text).or(Err("One or more scores can't be converted into double"))?
+            parse_float(text).or(Err("One or more scores can't be converted into double"))?
         }
         _ => 0.0,
     };
-    Ok(Weighed { item, number, text })
+    Ok(SortItem { item, number, text })
 }
 
-impl Weighed {
+impl SortItem {
     fn compare(&self, other: &Self, alpha: bool, has_pattern: bool) -> Ordering {
         if alpha && has_pattern {
             return self.text.cmp(&other.text);
@@ -244,8 +233,8 @@ impl Weighed {
 }
 
 /// Resolves a pattern for an item, to a value or a hash field.
-fn found(view: &View<'_>, pattern: &Bytes, item: &Bytes) -> Option<Bytes> {
-    if pattern == ITEM {
+fn lookup_pattern(view: &ReadView<'_>, pattern: &Bytes, item: &Bytes) -> Option<Bytes> {
+    if pattern == SELF_PATTERN {
         return Some(item.clone());
     }
     let star = pattern.iter().position(|byte| *byte == b'*')?;
@@ -258,7 +247,7 @@ fn found(view: &View<'_>, pattern: &Bytes, item: &Bytes) -> Option<Bytes> {
     // No key is as long as that.
     let key = Key::try_from(Bytes::from([before, item, behind].concat())).ok()?;
     match field {
-        None => Some(view.string(&key).ok()??.value().into_bytes()),
-        Some(field) => Some(Seen::find(view, &key).ok()??.get(field)?.to_bytes()),
+        None => Some(view.get_string(&key).ok()??.value().into_bytes()),
+        Some(field) => Some(HashReadView::find(view, &key).ok()??.get(field)?.to_bytes()),
     }
 }

@@ -2,65 +2,63 @@
 
 use steadfast_codec::types::LogTime;
 
-use crate::commands::args::Args;
+use crate::commands::args::ArgParser;
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Read, Run};
-use crate::entry::call::Output;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadFn};
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::permissions::Category;
+use crate::permissions::AclCategory;
 
-/// There is no such key.
-const ABSENT: i64 = -2;
-/// The key lives for ever.
-const FOR_EVER: i64 = -1;
+const NO_KEY: i64 = -2;
+const NO_TTL: i64 = -1;
 
-pub(crate) const TTL: Operation = Operation {
+pub(crate) const TTL: CommandSpec = CommandSpec {
     name: "TTL",
-    words: "key",
+    synopsis: "key",
     summary: "Returns a key's TTL in seconds: -1 if none, -2 if the key is missing.",
-    category: Category::Keyspace,
-    keys: Keys::FIRST,
+    category: AclCategory::Keyspace,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS.short_reply(),
-    run: Run::Read(|args| ttl(args, |deadline, now| rounded(deadline - now))),
+    handler: CommandHandler::Read(|args| parse_ttl(args, |deadline, now| round_to_seconds(deadline - now))),
 };
 
-pub(crate) const PTTL: Operation = Operation {
+pub(crate) const PTTL: CommandSpec = CommandSpec {
     name: "PTTL",
     summary: "Like TTL, in milliseconds.",
-    run: Run::Read(|args| ttl(args, |deadline, now| deadline - now)),
+    handler: CommandHandler::Read(|args| parse_ttl(args, |deadline, now| deadline - now)),
     ..TTL
 };
 
-pub(crate) const EXPIRETIME: Operation = Operation {
+pub(crate) const EXPIRETIME: CommandSpec = CommandSpec {
     name: "EXPIRETIME",
-    words: "key",
+    synopsis: "key",
     summary: "Returns a key's expiry as a Unix time in seconds: -1 if none, -2 if missing.",
-    category: Category::Keyspace,
-    keys: Keys::FIRST,
+    category: AclCategory::Keyspace,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(|args| ttl(args, |deadline, _now| rounded(deadline))),
+    handler: CommandHandler::Read(|args| parse_ttl(args, |deadline, _now| round_to_seconds(deadline))),
 };
 
-pub(crate) const PEXPIRETIME: Operation = Operation {
+pub(crate) const PEXPIRETIME: CommandSpec = CommandSpec {
     name: "PEXPIRETIME",
     summary: "Like EXPIRETIME, in milliseconds.",
-    run: Run::Read(|args| ttl(args, |deadline, _now| deadline)),
+    handler: CommandHandler::Read(|args| parse_ttl(args, |deadline, _now| deadline)),
     ..EXPIRETIME
 };
 
-fn ttl(args: &mut Args<'_>, show: fn(i64, i64) -> i64) -> Result<Read, Failure> {
-    let key = args.key()?;
+fn parse_ttl(args: &mut ArgParser<'_>, show: fn(i64, i64) -> i64) -> Result<ReadFn, Failure> {
+    let key = args.next_key()?;
     Ok(Box::new(move |view| {
         let ms = |time: LogTime| i64::try_from(time.0).unwrap_or(i64::MAX);
-        Ok(Output::Integer(match view.get(&key).map(|stored| stored.deadline()) {
-            None => ABSENT,
-            Some(None) => FOR_EVER,
+        Ok(CallReply::Integer(match view.get(&key).map(|stored| stored.deadline()) {
+            None => NO_KEY,
+            Some(None) => NO_TTL,
             Some(Some(deadline)) => show(ms(deadline), ms(view.now())),
         }))
     }))
 }
 
 /// Turns milliseconds into seconds, as Redis does.
-fn rounded(ms: i64) -> i64 {
+fn round_to_seconds(ms: i64) -> i64 {
     ms.saturating_add(500) / 1_000
 }

@@ -1,80 +1,76 @@
 //! Reading lists.
 
-use crate::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, integer, positions};
+use crate::commands::args::{NOT_AN_INTEGER, SYNTAX_ERROR, parse_integer, resolve_index_range};
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run};
-use crate::entry::call::Output;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::permissions::Category;
+use crate::permissions::AclCategory;
 use crate::values::list::List;
 
-pub(crate) const LLEN: Operation = Operation {
+pub(crate) const LLEN: CommandSpec = CommandSpec {
     name: "LLEN",
-    words: "key",
+    synopsis: "key",
     summary: "Returns the length of a list.",
-    category: Category::List,
-    keys: Keys::FIRST,
+    category: AclCategory::List,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS.short_reply(),
-    run: Run::Read(|args| {
-        let key = args.key()?;
-        Ok(Box::new(move |view| {
-            Ok(Output::count(view.find::<List>(&key)?.map_or(0, |list| list.len())))
-        }))
+    handler: CommandHandler::Read(|args| {
+        let key = args.next_key()?;
+        Ok(Box::new(move |view| Ok(CallReply::from_count(view.get_typed::<List>(&key)?.map_or(0, |list| list.len())))))
     }),
 };
 
-pub(crate) const LINDEX: Operation = Operation {
+pub(crate) const LINDEX: CommandSpec = CommandSpec {
     name: "LINDEX",
-    words: "key index",
+    synopsis: "key index",
     summary: "Returns a list element by index; -1 is the last.",
-    category: Category::List,
-    keys: Keys::FIRST,
+    category: AclCategory::List,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(|args| {
-        let (key, at) = (args.key()?, args.integer()?);
+    handler: CommandHandler::Read(|args| {
+        let (key, at) = (args.next_key()?, args.next_integer()?);
         Ok(Box::new(move |view| {
-            let list = view.find::<List>(&key)?;
-            let item = list.and_then(|list| list.get(list.place(at)?));
-            Ok(item.map_or(Output::Nil, |item| Output::Bytes(item.to_bytes())))
+            let list = view.get_typed::<List>(&key)?;
+            let item = list.and_then(|list| list.get(list.resolve_index(at)?));
+            Ok(item.map_or(CallReply::Nil, |item| CallReply::Bytes(item.to_bytes())))
         }))
     }),
 };
 
-pub(crate) const LRANGE: Operation = Operation {
+pub(crate) const LRANGE: CommandSpec = CommandSpec {
     name: "LRANGE",
-    words: "key start stop",
+    synopsis: "key start stop",
     summary: "Returns the list elements in an inclusive index range; -1 is the last.",
-    category: Category::List,
-    keys: Keys::FIRST,
+    category: AclCategory::List,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(|args| {
-        let (key, first, last) = (args.key()?, args.integer()?, args.integer()?);
+    handler: CommandHandler::Read(|args| {
+        let (key, first, last) = (args.next_key()?, args.next_integer()?, args.next_integer()?);
         Ok(Box::new(move |view| {
-            let (list, mut room) = (view.find::<List>(&key)?, view.room());
-            let items =
-                list.into_iter().flat_map(|list| list.range(positions(first, last, list.len())));
-            let items =
-                items.map(|it| room.take(Output::Bytes(it.to_bytes()), "ask for fewer items"));
-            Ok(Output::List(items.collect::<Result<_, Failure>>()?))
+            let (list, mut room) = (view.get_typed::<List>(&key)?, view.reply_budget());
+            let items = list.into_iter().flat_map(|list| list.range(resolve_index_range(first, last, list.len())));
+            let items = items.map(|it| room.charge_reply(CallReply::Bytes(it.to_bytes()), "ask for fewer items"));
+            Ok(CallReply::List(items.collect::<Result<_, Failure>>()?))
         }))
     }),
 };
 
-pub(crate) const LPOS: Operation = Operation {
+pub(crate) const LPOS: CommandSpec = CommandSpec {
     name: "LPOS",
-    words: "key item [RANK rank] [COUNT count] [MAXLEN length]",
+    synopsis: "key item [RANK rank] [COUNT count] [MAXLEN length]",
     summary: "Returns the indexes of matching list elements.",
-    category: Category::List,
-    keys: Keys::FIRST,
+    category: AclCategory::List,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS.searching(),
-    run: Run::Read(|args| {
-        let (key, wanted) = (args.key()?, args.value()?);
+    handler: CommandHandler::Read(|args| {
+        let (key, wanted) = (args.next_key()?, args.next_value()?);
         let (mut rank, mut count, mut looked_max) = (1, None, 0);
-        while let Some(option) = args.option() {
-            if args.left() == 0 {
+        while let Some(option) = args.next_option() {
+            if args.remaining() == 0 {
                 return Err(SYNTAX_ERROR);
             }
-            let number = integer(args.bytes()?);
+            let number = parse_integer(args.next_bytes()?);
             let positive = |negative: &'static str| -> Result<usize, Failure> {
                 let number = number.and_then(|number| usize::try_from(number).ok());
                 number.ok_or_else(|| negative.into())
@@ -92,11 +88,11 @@ pub(crate) const LPOS: Operation = Operation {
         let skipped = usize::try_from(rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
         let all = |max: usize| if max == 0 { usize::MAX } else { max };
         Ok(Box::new(move |view| {
-            let (mut visits, mut skipped, mut found) = (view.visits(), skipped, Vec::new());
-            let list = view.find::<List>(&key)?;
-            let items = list.into_iter().flat_map(|list| list.from(rank < 0));
+            let (mut visits, mut skipped, mut found) = (view.visit_budget(), skipped, Vec::new());
+            let list = view.get_typed::<List>(&key)?;
+            let items = list.into_iter().flat_map(|list| list.iter_indexed(rank < 0));
             for (at, item) in items.take(all(looked_max)) {
-                visits.take(1)?;
+                visits.charge(1)?;
                 if item.bytes() != wanted.as_bytes() {
                     continue;
                 }
@@ -104,14 +100,14 @@ pub(crate) const LPOS: Operation = Operation {
                     skipped -= 1;
                     continue;
                 }
-                found.push(Output::count(at));
+                found.push(CallReply::from_count(at));
                 if found.len() == all(count.unwrap_or(1)) {
                     break;
                 }
             }
             Ok(match count {
-                Some(_) => Output::List(found),
-                None => found.pop().unwrap_or(Output::Nil),
+                Some(_) => CallReply::List(found),
+                None => found.pop().unwrap_or(CallReply::Nil),
             })
         }))
     }),

@@ -2,181 +2,181 @@
 
 use steadfast_codec::types::Key;
 
-use crate::commands::args::{Args, SYNTAX_ERROR, integer, wait_timeout};
+use crate::commands::args::{ArgParser, SYNTAX_ERROR, parse_block_timeout, parse_integer};
 use crate::commands::cost::Cost;
 use crate::commands::key::expire::set_deadline;
-use crate::commands::{Keys, Operation, Run, Write};
-use crate::entry::call::Output;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteFn};
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::Edit;
-use crate::keyspace::stored::Stored;
-use crate::permissions::Category;
-use crate::values::list::{End, List};
+use crate::keyspace::WriteView;
+use crate::keyspace::stored::StoredKey;
+use crate::permissions::AclCategory;
+use crate::values::list::{List, ListEnd};
 
-pub(crate) const LPOP: Operation = Operation {
+pub(crate) const LPOP: CommandSpec = CommandSpec {
     name: "LPOP",
-    words: "key [count]",
+    synopsis: "key [count]",
     summary: "Removes and returns the first elements of a list.",
-    category: Category::List,
-    keys: Keys::FIRST,
+    category: AclCategory::List,
+    keys: KeySpec::FIRST,
     cost: Cost::POP.value_reply(),
-    run: Run::Write(|args| pop(args, End::Left)),
+    handler: CommandHandler::Write(|args| parse_pop(args, ListEnd::Left)),
 };
 
-pub(crate) const RPOP: Operation = Operation {
+pub(crate) const RPOP: CommandSpec = CommandSpec {
     name: "RPOP",
     summary: "Removes and returns the last elements of a list.",
-    run: Run::Write(|args| pop(args, End::Right)),
+    handler: CommandHandler::Write(|args| parse_pop(args, ListEnd::Right)),
     ..LPOP
 };
 
-pub(crate) const LMPOP: Operation = Operation {
+pub(crate) const LMPOP: CommandSpec = CommandSpec {
     name: "LMPOP",
-    words: "numkeys key [key ...] LEFT|RIGHT [COUNT count]",
+    synopsis: "numkeys key [key ...] LEFT|RIGHT [COUNT count]",
     summary: "Pops elements from the first non-empty list, and returns its key and the elements.",
-    category: Category::List,
-    keys: Keys::COUNTED,
+    category: AclCategory::List,
+    keys: KeySpec::COUNTED,
     cost: Cost::KEYS,
-    run: Run::Write(pop_several),
+    handler: CommandHandler::Write(parse_lmpop),
 };
 
-pub(crate) const BLPOP: Operation = Operation {
+pub(crate) const BLPOP: CommandSpec = CommandSpec {
     name: "BLPOP",
-    words: "key [key ...] timeout",
+    synopsis: "key [key ...] timeout",
     summary: "Pops the head of the first non-empty list, and returns its key and the element. Blocks for up to timeout seconds; 0 means forever.",
-    category: Category::List,
-    keys: Keys::ALL_BUT_LAST,
+    category: AclCategory::List,
+    keys: KeySpec::ALL_BUT_LAST,
     cost: Cost::ARGUMENTS,
-    run: Run::Write(|args| pop_one(args, End::Left)),
+    handler: CommandHandler::Write(|args| parse_blocking_pop(args, ListEnd::Left)),
 };
 
-pub(crate) const BRPOP: Operation = Operation {
+pub(crate) const BRPOP: CommandSpec = CommandSpec {
     name: "BRPOP",
     summary: "Like BLPOP, from the tail.",
-    run: Run::Write(|args| pop_one(args, End::Right)),
+    handler: CommandHandler::Write(|args| parse_blocking_pop(args, ListEnd::Right)),
     ..BLPOP
 };
 
-pub(crate) const BLMPOP: Operation = Operation {
+pub(crate) const BLMPOP: CommandSpec = CommandSpec {
     name: "BLMPOP",
-    words: "timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]",
+    synopsis: "timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]",
     summary: "Blocking variant of LMPOP.",
-    category: Category::List,
-    keys: Keys::COUNTED_BY_SECOND,
+    category: AclCategory::List,
+    keys: KeySpec::COUNTED_BY_SECOND,
     cost: Cost::KEYS,
-    run: Run::Write(|args| {
-        let timeout = args.bytes()?;
-        let pop = pop_several(args)?;
-        wait_timeout(timeout)?;
+    handler: CommandHandler::Write(|args| {
+        let timeout = args.next_bytes()?;
+        let pop = parse_lmpop(args)?;
+        parse_block_timeout(timeout)?;
         Ok(pop)
     }),
 };
 
-pub(crate) const LMOVE: Operation = Operation {
+pub(crate) const LMOVE: CommandSpec = CommandSpec {
     name: "LMOVE",
-    words: "source destination LEFT|RIGHT LEFT|RIGHT",
+    synopsis: "source destination LEFT|RIGHT LEFT|RIGHT",
     summary: "Pops an element from one list, pushes it to another, and returns it.",
-    category: Category::List,
-    keys: Keys::TWO,
+    category: AclCategory::List,
+    keys: KeySpec::TWO,
     cost: Cost::ARGUMENTS.value_reply(),
-    run: Run::Write(move_between),
+    handler: CommandHandler::Write(parse_lmove),
 };
 
-pub(crate) const BLMOVE: Operation = Operation {
+pub(crate) const BLMOVE: CommandSpec = CommandSpec {
     name: "BLMOVE",
-    words: "source destination LEFT|RIGHT LEFT|RIGHT timeout",
+    synopsis: "source destination LEFT|RIGHT LEFT|RIGHT timeout",
     summary: "Blocking variant of LMOVE.",
     cost: Cost::ARGUMENTS,
-    run: Run::Write(|args| {
-        let moves = move_between(args)?;
-        wait_timeout(args.bytes()?)?;
+    handler: CommandHandler::Write(|args| {
+        let moves = parse_lmove(args)?;
+        parse_block_timeout(args.next_bytes()?)?;
         Ok(moves)
     }),
     ..LMOVE
 };
 
-pub(crate) const RPOPLPUSH: Operation = Operation {
+pub(crate) const RPOPLPUSH: CommandSpec = CommandSpec {
     name: "RPOPLPUSH",
-    words: "source destination",
+    synopsis: "source destination",
     summary: "Moves the tail of one list to the head of another, and returns it.",
-    category: Category::List,
-    keys: Keys::TWO,
+    category: AclCategory::List,
+    keys: KeySpec::TWO,
     cost: Cost::ARGUMENTS.value_reply(),
-    run: Run::Write(move_to_front),
+    handler: CommandHandler::Write(parse_rpoplpush),
 };
 
-pub(crate) const BRPOPLPUSH: Operation = Operation {
+pub(crate) const BRPOPLPUSH: CommandSpec = CommandSpec {
     name: "BRPOPLPUSH",
-    words: "source destination timeout",
+    synopsis: "source destination timeout",
     summary: "Blocking variant of RPOPLPUSH.",
     cost: Cost::ARGUMENTS,
-    run: Run::Write(|args| {
-        let moves = move_to_front(args)?;
-        wait_timeout(args.bytes()?)?;
+    handler: CommandHandler::Write(|args| {
+        let moves = parse_rpoplpush(args)?;
+        parse_block_timeout(args.next_bytes()?)?;
         Ok(moves)
     }),
     ..RPOPLPUSH
 };
 
 /// Parses an optional `COUNT` and its number.
-pub fn count(args: &mut Args<'_>) -> Result<usize, Failure> {
-    match args.option().as_deref() {
+pub(crate) fn parse_count(args: &mut ArgParser<'_>) -> Result<usize, Failure> {
+    match args.next_option().as_deref() {
         None => Ok(1),
-        Some("COUNT") if 0 < args.left() => {
-            let count = integer(args.bytes()?).and_then(|count| usize::try_from(count).ok());
+        Some("COUNT") if 0 < args.remaining() => {
+            let count = parse_integer(args.next_bytes()?).and_then(|count| usize::try_from(count).ok());
             let count = count.filter(|count| 0 < *count);
             let count = count.ok_or("count should be greater than 0")?;
-            if args.left() == 0 { Ok(count) } else { Err(SYNTAX_ERROR) }
+            if args.remaining() == 0 { Ok(count) } else { Err(SYNTAX_ERROR) }
         }
         Some(_) => Err(SYNTAX_ERROR),
     }
 }
 
-fn pop(args: &mut Args<'_>, end: End) -> Result<Write, Failure> {
-    let (key, count) = (args.key()?, args.count()?);
+fn parse_pop(args: &mut ArgParser<'_>, end: ListEnd) -> Result<WriteFn, Failure> {
+    let (key, count) = (args.next_key()?, args.next_optional_count()?);
     Ok(Box::new(move |edit| {
-        if edit.find::<List>(&key)?.is_none() {
-            return Ok(Output::Nil);
+        if edit.get_typed::<List>(&key)?.is_none() {
+            return Ok(CallReply::Nil);
         }
-        let items = take(edit, &key, end, count.unwrap_or(1))?;
+        let items = pop_items(edit, &key, end, count.unwrap_or(1))?;
         Ok(match count {
-            Some(_) => Output::List(items),
-            None => items.into_iter().next().unwrap_or(Output::Nil),
+            Some(_) => CallReply::List(items),
+            None => items.into_iter().next().unwrap_or(CallReply::Nil),
         })
     }))
 }
 
-fn pop_several(args: &mut Args<'_>) -> Result<Write, Failure> {
+fn parse_lmpop(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
     let none = "numkeys should be greater than 0";
-    let keys = args.counted_keys(none.into(), none.into(), SYNTAX_ERROR)?;
-    args.expect_behind(&keys)?;
-    let end = End::parse(args)?;
-    let count = count(args)?;
+    let keys = args.next_counted_keys(none.into(), none.into(), SYNTAX_ERROR)?;
+    args.expect_arg_after_keys(&keys)?;
+    let end = ListEnd::parse(args)?;
+    let count = parse_count(args)?;
     Ok(Box::new(move |edit| {
-        let Some(key) = edit.first::<List>(&keys)? else { return Ok(Output::Nil) };
-        let items = take(edit, key, end, count)?;
-        Ok(Output::List(vec![key.into(), Output::List(items)]))
+        let Some(key) = edit.first_existing::<List>(&keys)? else { return Ok(CallReply::Nil) };
+        let items = pop_items(edit, key, end, count)?;
+        Ok(CallReply::List(vec![key.into(), CallReply::List(items)]))
     }))
 }
 
-fn pop_one(args: &mut Args<'_>, end: End) -> Result<Write, Failure> {
-    let keys = args.awaited_keys()?;
+fn parse_blocking_pop(args: &mut ArgParser<'_>, end: ListEnd) -> Result<WriteFn, Failure> {
+    let keys = args.keys_before_timeout()?;
     Ok(Box::new(move |edit| {
-        let Some(key) = edit.first::<List>(&keys)? else { return Ok(Output::Nil) };
-        let item = take(edit, key, end, 1)?;
-        Ok(Output::List([key.into()].into_iter().chain(item).collect()))
+        let Some(key) = edit.first_existing::<List>(&keys)? else { return Ok(CallReply::Nil) };
+        let item = pop_items(edit, key, end, 1)?;
+        Ok(CallReply::List([key.into()].into_iter().chain(item).collect()))
     }))
 }
 
 /// Pops up to this many items from an end of an existing list, outermost first.
-fn take(edit: &mut Edit<'_>, key: &Key, end: End, count: usize) -> Result<Vec<Output>, Failure> {
-    let mut room = edit.room();
-    edit.by(if end == End::Left { "LPOP" } else { "RPOP" }).update(key, |list: &mut List| {
-        let taken = list.at_end(end, count);
+fn pop_items(edit: &mut WriteView<'_>, key: &Key, end: ListEnd, count: usize) -> Result<Vec<CallReply>, Failure> {
+    let mut room = edit.reply_budget();
+    edit.set_event_name(if end == ListEnd::Left { "LPOP" } else { "RPOP" }).update_collection(key, |list: &mut List| {
+        let taken = list.range_at_end(end, count);
         let items = list.range(taken.clone());
-        let items = items.map(|it| room.take(Output::Bytes(it.to_bytes()), "take fewer at once"));
+        let items = items.map(|it| room.charge_reply(CallReply::Bytes(it.to_bytes()), "take fewer at once"));
         let mut items = items.collect::<Result<Vec<_>, _>>()?;
-        if end == End::Right {
+        if end == ListEnd::Right {
             items.reverse();
         }
         list.remove(taken);
@@ -184,40 +184,40 @@ fn take(edit: &mut Edit<'_>, key: &Key, end: End, count: usize) -> Result<Vec<Ou
     })
 }
 
-fn move_between(args: &mut Args<'_>) -> Result<Write, Failure> {
-    let (from, to) = (args.key()?, args.key()?);
-    let (first, second) = (End::parse(args)?, End::parse(args)?);
+fn parse_lmove(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
+    let (from, to) = (args.next_key()?, args.next_key()?);
+    let (first, second) = (ListEnd::parse(args)?, ListEnd::parse(args)?);
     Ok(Box::new(move |edit| move_item(edit, (&from, first), (&to, second))))
 }
 
-fn move_to_front(args: &mut Args<'_>) -> Result<Write, Failure> {
-    let (from, to) = (args.key()?, args.key()?);
-    Ok(Box::new(move |edit| move_item(edit, (&from, End::Right), (&to, End::Left))))
+fn parse_rpoplpush(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
+    let (from, to) = (args.next_key()?, args.next_key()?);
+    Ok(Box::new(move |edit| move_item(edit, (&from, ListEnd::Right), (&to, ListEnd::Left))))
 }
 
 fn move_item(
-    edit: &mut Edit<'_>,
-    (from, first): (&Key, End),
-    (to, second): (&Key, End),
-) -> Result<Output, Failure> {
-    if edit.find::<List>(from)?.is_none() {
-        return Ok(Output::Nil);
+    edit: &mut WriteView<'_>,
+    (from, first): (&Key, ListEnd),
+    (to, second): (&Key, ListEnd),
+) -> Result<CallReply, Failure> {
+    if edit.get_typed::<List>(from)?.is_none() {
+        return Ok(CallReply::Nil);
     }
-    let is_only_item = edit.find::<List>(to)?.is_some_and(|list| from == to && list.len() == 1);
-    let deadline = edit.get(to).and_then(Stored::deadline);
-    let Some(Output::Bytes(item)) = take(edit, from, first, 1)?.pop() else {
-        return Ok(Output::Nil);
+    let is_only_item = edit.get_typed::<List>(to)?.is_some_and(|list| from == to && list.len() == 1);
+    let deadline = edit.get(to).and_then(StoredKey::deadline);
+    let Some(CallReply::Bytes(item)) = pop_items(edit, from, first, 1)?.pop() else {
+        return Ok(CallReply::Nil);
     };
-    edit.by(if second == End::Left { "LPUSH" } else { "RPUSH" }).update(
+    edit.set_event_name(if second == ListEnd::Left { "LPUSH" } else { "RPUSH" }).update_collection(
         to,
         |list: &mut List| {
-            list.put(second, &item);
+            list.push_at(second, &item);
             Ok(())
         },
     )?;
     // The key was gone for a moment, and its time to live with it.
-    if is_only_item && edit.get(to).and_then(Stored::deadline) != deadline {
+    if is_only_item && edit.get(to).and_then(StoredKey::deadline) != deadline {
         set_deadline(edit, to, deadline);
     }
-    Ok(Output::Bytes(item))
+    Ok(CallReply::Bytes(item))
 }

@@ -1,56 +1,56 @@
 //! Pushing items onto lists.
 
-use crate::commands::args::Args;
+use crate::commands::args::ArgParser;
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run, Write};
-use crate::entry::call::Output;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteFn};
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::permissions::Category;
-use crate::values::list::{End, List};
+use crate::permissions::AclCategory;
+use crate::values::list::{List, ListEnd};
 
-pub(crate) const LPUSH: Operation = Operation {
+pub(crate) const LPUSH: CommandSpec = CommandSpec {
     name: "LPUSH",
-    words: "key item [item ...]",
+    synopsis: "key item [item ...]",
     summary: "Prepends elements to a list and returns its length.",
-    category: Category::List,
-    keys: Keys::FIRST,
+    category: AclCategory::List,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS.short_reply(),
-    run: Run::Write(|args| push(args, End::Left, true)),
+    handler: CommandHandler::Write(|args| parse_push(args, ListEnd::Left, true)),
 };
 
-pub(crate) const RPUSH: Operation = Operation {
+pub(crate) const RPUSH: CommandSpec = CommandSpec {
     name: "RPUSH",
     summary: "Appends elements to a list and returns its length.",
-    run: Run::Write(|args| push(args, End::Right, true)),
+    handler: CommandHandler::Write(|args| parse_push(args, ListEnd::Right, true)),
     ..LPUSH
 };
 
-pub(crate) const LPUSHX: Operation = Operation {
+pub(crate) const LPUSHX: CommandSpec = CommandSpec {
     name: "LPUSHX",
     summary: "Like LPUSH, but only if the list exists.",
     cost: Cost::KEYS,
-    run: Run::Write(|args| push(args, End::Left, false)),
+    handler: CommandHandler::Write(|args| parse_push(args, ListEnd::Left, false)),
     ..LPUSH
 };
 
-pub(crate) const RPUSHX: Operation = Operation {
+pub(crate) const RPUSHX: CommandSpec = CommandSpec {
     name: "RPUSHX",
     summary: "Like RPUSH, but only if the list exists.",
     cost: Cost::KEYS,
-    run: Run::Write(|args| push(args, End::Right, false)),
+    handler: CommandHandler::Write(|args| parse_push(args, ListEnd::Right, false)),
     ..RPUSH
 };
 
-fn push(args: &mut Args<'_>, end: End, creates: bool) -> Result<Write, Failure> {
-    let (key, items) = (args.key()?, args.values()?);
+fn parse_push(args: &mut ArgParser<'_>, end: ListEnd, creates: bool) -> Result<WriteFn, Failure> {
+    let (key, items) = (args.next_key()?, args.remaining_values()?);
     Ok(Box::new(move |edit| {
-        if !creates && edit.find::<List>(&key)?.is_none() {
-            return Ok(Output::Integer(0));
+        if !creates && edit.get_typed::<List>(&key)?.is_none() {
+            return Ok(CallReply::Integer(0));
         }
-        let len = edit.update(&key, |list: &mut List| {
-            items.iter().for_each(|item| list.put(end, item.as_bytes()));
+        let len = edit.update_collection(&key, |list: &mut List| {
+            items.iter().for_each(|item| list.push_at(end, item.as_bytes()));
             Ok(list.len())
         });
-        Ok(Output::count(len?))
+        Ok(CallReply::from_count(len?))
     }))
 }

@@ -1,99 +1,99 @@
 //! Changing sets.
 
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run};
-use crate::entry::call::Output;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::permissions::Category;
-use crate::values::map::Pair;
+use crate::permissions::AclCategory;
+use crate::values::map::FieldPair;
 use crate::values::set::Set;
 
-pub(crate) const SADD: Operation = Operation {
+pub(crate) const SADD: CommandSpec = CommandSpec {
     name: "SADD",
-    words: "key member [member ...]",
+    synopsis: "key member [member ...]",
     summary: "Adds members to a set and returns the number added.",
-    category: Category::Set,
-    keys: Keys::FIRST,
+    category: AclCategory::Set,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS.short_reply(),
-    run: Run::Write(|args| {
-        let (key, members) = (args.key()?, args.values()?);
+    handler: CommandHandler::Write(|args| {
+        let (key, members) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |edit| {
-            let added = edit.update(&key, |set: &mut Set| {
+            let added = edit.update_collection(&key, |set: &mut Set| {
                 Ok(members.iter().filter(|member| set.add(member.as_bytes())).count())
             });
-            Ok(Output::count(added?))
+            Ok(CallReply::from_count(added?))
         }))
     }),
 };
 
-pub(crate) const SREM: Operation = Operation {
+pub(crate) const SREM: CommandSpec = CommandSpec {
     name: "SREM",
     summary: "Removes members from a set and returns the number removed.",
-    run: Run::Write(|args| {
-        let (key, members) = (args.key()?, args.values()?);
+    handler: CommandHandler::Write(|args| {
+        let (key, members) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |edit| {
-            let removed = edit.update(&key, |set: &mut Set| {
+            let removed = edit.update_collection(&key, |set: &mut Set| {
                 Ok(members.iter().filter(|member| set.remove(member.as_bytes())).count())
             });
-            Ok(Output::count(removed?))
+            Ok(CallReply::from_count(removed?))
         }))
     }),
     ..SADD
 };
 
-pub(crate) const SMOVE: Operation = Operation {
+pub(crate) const SMOVE: CommandSpec = CommandSpec {
     name: "SMOVE",
-    words: "source destination member",
+    synopsis: "source destination member",
     summary: "Moves a member from one set to another.",
-    category: Category::Set,
-    keys: Keys::TWO,
+    category: AclCategory::Set,
+    keys: KeySpec::TWO,
     cost: Cost::KEYS,
-    run: Run::Write(|args| {
-        let (from, to, member) = (args.key()?, args.key()?, args.value()?);
+    handler: CommandHandler::Write(|args| {
+        let (from, to, member) = (args.next_key()?, args.next_key()?, args.next_value()?);
         let member = member.into_bytes();
         Ok(Box::new(move |edit| {
-            let Some(source) = edit.find::<Set>(&from)? else { return Ok(Output::Integer(0)) };
+            let Some(source) = edit.get_typed::<Set>(&from)? else { return Ok(CallReply::Integer(0)) };
             let is_there = source.contains(&member);
-            edit.find::<Set>(&to)?;
+            edit.get_typed::<Set>(&to)?;
             if is_there && from != to {
-                edit.by("SREM").update(&from, |set: &mut Set| Ok(set.remove(&member)))?;
-                edit.by("SADD").update(&to, |set: &mut Set| Ok(set.add(&member)))?;
+                edit.set_event_name("SREM").update_collection(&from, |set: &mut Set| Ok(set.remove(&member)))?;
+                edit.set_event_name("SADD").update_collection(&to, |set: &mut Set| Ok(set.add(&member)))?;
             }
-            Ok(Output::Integer(is_there.into()))
+            Ok(CallReply::Integer(is_there.into()))
         }))
     }),
 };
 
-pub(crate) const SPOP: Operation = Operation {
+pub(crate) const SPOP: CommandSpec = CommandSpec {
     name: "SPOP",
-    words: "key [count]",
+    synopsis: "key [count]",
     summary: "Removes and returns random members of a set.",
-    category: Category::Set,
-    keys: Keys::FIRST,
+    category: AclCategory::Set,
+    keys: KeySpec::FIRST,
     cost: Cost::POP.value_reply(),
-    run: Run::Write(|args| {
-        let key = args.key()?;
+    handler: CommandHandler::Write(|args| {
+        let key = args.next_key()?;
         args.expect_at_most(1)?;
-        let count = args.count()?;
+        let count = args.next_optional_count()?;
         Ok(Box::new(move |edit| {
-            let (mut rng, visits, mut room) = (edit.seeded_random(), edit.visits(), edit.room());
-            let Some(set) = edit.find::<Set>(&key)? else {
-                return Ok(if count.is_some() { Output::Set(Vec::new()) } else { Output::Nil });
+            let (mut rng, visits, mut room) = (edit.seeded_rng(), edit.visit_budget(), edit.reply_budget());
+            let Some(set) = edit.get_typed::<Set>(&key)? else {
+                return Ok(if count.is_some() { CallReply::Set(Vec::new()) } else { CallReply::Nil });
             };
             let wanted = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
-            let drawn = rng.items(wanted, set.len(), visits)?;
-            let members = drawn.iter().filter_map(|at| set.at(*at)).map(|Pair { name, .. }| {
-                room.take(Output::Bytes(name.to_bytes()), "take fewer at once")
+            let drawn = rng.pick_indexes(wanted, set.len(), visits)?;
+            let members = drawn.iter().filter_map(|at| set.get_at(*at)).map(|FieldPair { name, .. }| {
+                room.charge_reply(CallReply::Bytes(name.to_bytes()), "take fewer at once")
             });
             let members = members.collect::<Result<Vec<_>, Failure>>()?;
-            edit.update(&key, |set: &mut Set| {
+            edit.update_collection(&key, |set: &mut Set| {
                 // Back to front, so that the other indexes stay valid.
-                drawn.iter().rev().for_each(|at| set.take(*at));
+                drawn.iter().rev().for_each(|at| set.remove_at(*at));
                 Ok(())
             })?;
             Ok(match count {
-                Some(_) => Output::Set(members),
-                None => members.into_iter().next().unwrap_or(Output::Nil),
+                Some(_) => CallReply::Set(members),
+                None => members.into_iter().next().unwrap_or(CallReply::Nil),
             })
         }))
     }),

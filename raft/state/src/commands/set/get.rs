@@ -1,98 +1,99 @@
 //! Reading sets.
 
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run, scan};
-use crate::entry::call::Output;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, scan};
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::permissions::Category;
+use crate::permissions::AclCategory;
 use crate::values::set::Set;
 
-pub(crate) const SISMEMBER: Operation = Operation {
+pub(crate) const SISMEMBER: CommandSpec = CommandSpec {
     name: "SISMEMBER",
-    words: "key member",
+    synopsis: "key member",
     summary: "Returns whether a set has a member.",
-    category: Category::Set,
-    keys: Keys::FIRST,
+    category: AclCategory::Set,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS.short_reply(),
-    run: Run::Read(|args| {
-        let (key, member) = (args.key()?, args.value()?);
+    handler: CommandHandler::Read(|args| {
+        let (key, member) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |view| {
-            let set = view.find::<Set>(&key)?;
+            let set = view.get_typed::<Set>(&key)?;
             let is_member = set.is_some_and(|set| set.contains(member.as_bytes()));
-            Ok(Output::Integer(is_member.into()))
+            Ok(CallReply::Integer(is_member.into()))
         }))
     }),
 };
 
-pub(crate) const SMISMEMBER: Operation = Operation {
+pub(crate) const SMISMEMBER: CommandSpec = CommandSpec {
     name: "SMISMEMBER",
-    words: "key member [member ...]",
+    synopsis: "key member [member ...]",
     summary: "Like SISMEMBER, for multiple members.",
     cost: Cost::KEYS,
-    run: Run::Read(|args| {
-        let (key, members) = (args.key()?, args.values()?);
+    handler: CommandHandler::Read(|args| {
+        let (key, members) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |view| {
-            let set = view.find::<Set>(&key)?;
+            let set = view.get_typed::<Set>(&key)?;
             let are_members = members.iter().map(|member| {
                 let is_member = set.is_some_and(|set| set.contains(member.as_bytes()));
-                Output::Integer(is_member.into())
+                CallReply::Integer(is_member.into())
             });
-            Ok(Output::List(are_members.collect()))
+            Ok(CallReply::List(are_members.collect()))
         }))
     }),
     ..SISMEMBER
 };
 
-pub(crate) const SCARD: Operation = Operation {
+pub(crate) const SCARD: CommandSpec = CommandSpec {
     name: "SCARD",
-    words: "key",
+    synopsis: "key",
     summary: "Returns the number of members in a set.",
-    category: Category::Set,
-    keys: Keys::FIRST,
+    category: AclCategory::Set,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS.short_reply(),
-    run: Run::Read(|args| {
-        let key = args.key()?;
-        Ok(Box::new(move |view| {
-            Ok(Output::count(view.find::<Set>(&key)?.map_or(0, |set| set.len())))
-        }))
+    handler: CommandHandler::Read(|args| {
+        let key = args.next_key()?;
+        Ok(Box::new(move |view| Ok(CallReply::from_count(view.get_typed::<Set>(&key)?.map_or(0, |set| set.len())))))
     }),
 };
 
-pub(crate) const SMEMBERS: Operation = Operation {
+pub(crate) const SMEMBERS: CommandSpec = CommandSpec {
     name: "SMEMBERS",
-    words: "key",
+    synopsis: "key",
     summary: "Returns all members of a set.",
-    category: Category::Set,
-    keys: Keys::FIRST,
+    category: AclCategory::Set,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(|args| {
-        let key = args.key()?;
+    handler: CommandHandler::Read(|args| {
+        let key = args.next_key()?;
         Ok(Box::new(move |view| {
-            let (set, mut room) = (view.find::<Set>(&key)?, view.room());
-            let members = set.into_iter().flat_map(|set| set.iter()).map(|pair| {
-                room.take(Output::Bytes(pair.name.to_bytes()), "read it in parts with SSCAN")
-            });
-            Ok(Output::Set(members.collect::<Result<_, Failure>>()?))
+            let (set, mut room) = (view.get_typed::<Set>(&key)?, view.reply_budget());
+            let members = set
+                .into_iter()
+                .flat_map(|set| set.iter())
+                .map(|pair| room.charge_reply(CallReply::Bytes(pair.name.to_bytes()), "read it in parts with SSCAN"));
+            Ok(CallReply::Set(members.collect::<Result<_, Failure>>()?))
         }))
     }),
 };
 
-pub(crate) const SRANDMEMBER: Operation = Operation {
+pub(crate) const SRANDMEMBER: CommandSpec = CommandSpec {
     name: "SRANDMEMBER",
-    words: "key [count]",
+    synopsis: "key [count]",
     summary: "Returns random members of a set. A negative count allows duplicates.",
-    category: Category::Set,
-    keys: Keys::FIRST,
+    category: AclCategory::Set,
+    keys: KeySpec::FIRST,
     cost: Cost::UNBOUNDED,
-    run: Run::Read(|args| scan::random(args, "", Set::names, |_pair| Output::Nil)),
+    handler: CommandHandler::Read(|args| {
+        scan::parse_random_member(args, "", Set::find_members, |_pair| CallReply::Nil)
+    }),
 };
 
-pub(crate) const SSCAN: Operation = Operation {
+pub(crate) const SSCAN: CommandSpec = CommandSpec {
     name: "SSCAN",
-    words: scan::WORDS,
+    synopsis: scan::SCAN_SYNOPSIS,
     summary: "Iterates over a set. The cursor starts and ends at 0.",
-    category: Category::Set,
-    keys: Keys::FIRST,
+    category: AclCategory::Set,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(|args| scan::scan(args, Set::names, |_pair| None)),
+    handler: CommandHandler::Read(|args| scan::parse_collection_scan(args, Set::find_members, |_pair| None)),
 };

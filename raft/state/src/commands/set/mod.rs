@@ -6,14 +6,13 @@ pub mod get;
 
 use steadfast_codec::types::Key;
 
-use super::scan::Names;
+use super::scan::MemberSource;
 use crate::failure::Failure;
-use crate::keyspace::View;
+use crate::keyspace::ReadView;
 use crate::values::set::Set;
 
 impl Set {
-    /// Finds the members of the set under a key.
-    fn names<'a>(view: &'a View<'_>, key: &Key) -> Result<Option<Names<'a>>, Failure> {
-        Ok(view.find::<Self>(key)?.map(|set| Names::Members(set)))
+    fn find_members<'a>(view: &'a ReadView<'_>, key: &Key) -> Result<Option<MemberSource<'a>>, Failure> {
+        Ok(view.get_typed::<Self>(key)?.map(|set| MemberSource::Members(set)))
     }
 }

@@ -2,195 +2,204 @@
 
 use steadfast_codec::types::LogTime;
 
-use super::add::{NO_SUCH_KEY, PIECE};
-use super::claim::number;
+use super::add::{NO_SUCH_KEY, NODE_ENTRIES};
+use super::claim::integer_reply;
 use super::manage::no_such_group;
-use super::name;
-use crate::commands::args::Args;
+use super::parse_name;
+use crate::commands::args::ArgParser;
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::context::ReplyBudget;
-use crate::entry::call::Output;
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::permissions::Category;
-use crate::values::sequence::Item;
-use crate::values::stream::group::{Consumer, Group};
-use crate::values::stream::id::Id;
-use crate::values::stream::{Entry, INSTEAD, Stream};
+use crate::permissions::AclCategory;
+use crate::values::sequence::ItemRef;
+use crate::values::stream::group::{ConsumerGroup, StreamConsumer};
+use crate::values::stream::id::StreamEntryId;
+use crate::values::stream::{Stream, StreamEntry, TOO_LARGE_HINT};
 
-pub(crate) const XINFO: Operation = Operation {
+pub(crate) const XINFO: CommandSpec = CommandSpec {
     name: "XINFO",
-    words: "STREAM|GROUPS|CONSUMERS key [group] [FULL [COUNT count]]",
+    synopsis: "STREAM|GROUPS|CONSUMERS key [group] [FULL [COUNT count]]",
     summary: "Describes a stream, its groups, or a group's consumers.",
-    category: Category::Stream,
-    keys: Keys::SECOND,
+    category: AclCategory::Stream,
+    keys: KeySpec::SECOND,
     cost: Cost::KEYS.searching(),
-    run: Run::Read(|args| {
-        let what = args.subcommand(&[
-            ("STREAM", "key [option ...]"),
-            ("GROUPS", "key"),
-            ("CONSUMERS", "key group"),
-        ])?;
-        let key = args.key()?;
+    handler: CommandHandler::Read(|args| {
+        let what =
+            args.next_subcommand(&[("STREAM", "key [option ...]"), ("GROUPS", "key"), ("CONSUMERS", "key group")])?;
+        let key = args.next_key()?;
         match what {
             "STREAM" => {
-                let full = full(args)?;
+                let full = parse_full_option(args)?;
                 Ok(Box::new(move |view| {
-                    let stream = view.find::<Stream>(&key)?.ok_or(NO_SUCH_KEY)?;
+                    let stream = view.get_typed::<Stream>(&key)?.ok_or(NO_SUCH_KEY)?;
                     match full {
-                        None => Ok(outline(stream)),
-                        Some(count) => all(stream, count, view.room()),
+                        None => Ok(stream_info(stream)),
+                        Some(count) => full_stream_info(stream, count, view.reply_budget()),
                     }
                 }))
             }
             "GROUPS" => Ok(Box::new(move |view| {
-                let (stream, mut room) = (view.find::<Stream>(&key)?, view.room());
+                let (stream, mut room) = (view.get_typed::<Stream>(&key)?, view.reply_budget());
                 let stream = stream.ok_or(NO_SUCH_KEY)?;
                 let groups = stream.groups().into_iter();
-                let groups = groups.map(|(name, it)| room.take(group(stream, name, it), INSTEAD));
-                Ok(Output::List(groups.collect::<Result<_, _>>()?))
+                let groups = groups.map(|(name, it)| room.charge_reply(group_info(stream, name, it), TOO_LARGE_HINT));
+                Ok(CallReply::List(groups.collect::<Result<_, _>>()?))
             })),
             _consumers => {
-                let group = name(args)?;
+                let group = parse_name(args)?;
                 Ok(Box::new(move |view| {
-                    let (stream, mut room) = (view.find::<Stream>(&key)?, view.room());
+                    let (stream, mut room) = (view.get_typed::<Stream>(&key)?, view.reply_budget());
                     let stream = stream.ok_or(NO_SUCH_KEY)?;
                     let found = stream.group(&group).ok_or_else(|| no_such_group(&key, &group))?;
                     let consumers = stream.consumers(found).into_iter();
                     let consumers = consumers.map(|(name, it)| {
-                        room.take(consumer(stream, name, it, view.now()), INSTEAD)
+                        room.charge_reply(consumer_info(stream, name, it, view.now()), TOO_LARGE_HINT)
                     });
-                    Ok(Output::List(consumers.collect::<Result<_, _>>()?))
+                    Ok(CallReply::List(consumers.collect::<Result<_, _>>()?))
                 }))
             }
         }
     }),
 };
 
-/// Entries of each kind that `FULL` returns, unless a client says otherwise.
-const COUNT: usize = 10;
+/// Default number of entries of each kind that `FULL` returns.
+const FULL_COUNT_DEFAULT: usize = 10;
 
 /// Parses `FULL`, and returns how many entries to list.
-fn full(args: &mut Args<'_>) -> Result<Option<usize>, Failure> {
+fn parse_full_option(args: &mut ArgParser<'_>) -> Result<Option<usize>, Failure> {
     let wrong = "unknown subcommand or wrong number of arguments for 'STREAM'. Try XINFO HELP.";
-    let words = (args.option(), args.option());
+    let words = (args.next_option(), args.next_option());
     match (words.0.as_deref(), words.1.as_deref()) {
         (None, _) => Ok(None),
-        (Some("FULL"), None) => Ok(Some(COUNT)),
-        (Some("FULL"), Some("COUNT")) if args.left() == 1 => {
-            let count = usize::try_from(args.integer()?).unwrap_or(0);
+        (Some("FULL"), None) => Ok(Some(FULL_COUNT_DEFAULT)),
+        (Some("FULL"), Some("COUNT")) if args.remaining() == 1 => {
+            let count = usize::try_from(args.next_integer()?).unwrap_or(0);
             Ok(Some(if count == 0 { usize::MAX } else { count }))
         }
         _ => Err(wrong.into()),
     }
 }
 
-fn map(parts: impl IntoIterator<Item = (&'static str, Output)>) -> Output {
-    let text = |name: &'static str| Output::Bytes(name.into());
-    Output::Map(parts.into_iter().map(|(name, part)| (text(name), part)).collect())
+fn map_reply(parts: impl IntoIterator<Item = (&'static str, CallReply)>) -> CallReply {
+    let text = |name: &'static str| CallReply::Bytes(name.into());
+    CallReply::Map(parts.into_iter().map(|(name, part)| (text(name), part)).collect())
 }
 
-fn option(known: Option<u64>) -> Output {
-    known.map_or(Output::Nil, number)
+fn integer_or_nil(known: Option<u64>) -> CallReply {
+    known.map_or(CallReply::Nil, integer_reply)
 }
 
 /// Returns the fields that are common to replies with and without `FULL`.
-fn beginning(stream: &Stream) -> Vec<(&'static str, Output)> {
-    let (head, len) = (stream.head(), stream.len());
-    let first = stream.first().map_or(Id::ZERO, |it| it.id);
+fn common_info_fields(stream: &Stream) -> Vec<(&'static str, CallReply)> {
+    let (head, len) = (stream.metadata(), stream.len());
+    let first = stream.first_entry().map_or(StreamEntryId::ZERO, |it| it.id);
     // As many pieces as Redis would have.
-    let pieces = len.div_ceil(PIECE);
+    let pieces = len.div_ceil(NODE_ENTRIES);
     vec![
-        ("length", Output::count(len)),
-        ("radix-tree-keys", Output::count(pieces)),
-        ("radix-tree-nodes", Output::count(pieces + 1)),
-        ("last-generated-id", head.last.output()),
-        ("max-deleted-entry-id", head.deleted.output()),
-        ("entries-added", number(head.added)),
-        ("recorded-first-entry-id", first.output()),
+        ("length", CallReply::from_count(len)),
+        ("radix-tree-keys", CallReply::from_count(pieces)),
+        ("radix-tree-nodes", CallReply::from_count(pieces + 1)),
+        ("last-generated-id", head.last_id.to_reply()),
+        ("max-deleted-entry-id", head.max_deleted_id.to_reply()),
+        ("entries-added", integer_reply(head.entries_added)),
+        ("recorded-first-entry-id", first.to_reply()),
     ]
 }
 
-fn outline(stream: &Stream) -> Output {
-    let entry = |entry: Option<Entry<'_>>| entry.map_or(Output::Nil, Entry::output);
-    let all = stream.all();
+fn stream_info(stream: &Stream) -> CallReply {
+    let entry = |entry: Option<StreamEntry<'_>>| entry.map_or(CallReply::Nil, StreamEntry::to_reply);
+    let all = stream.entry_range();
     let last = stream.entries(all.end.saturating_sub(1).max(all.start)..all.end).next();
-    map(beginning(stream).into_iter().chain([
-        ("groups", Output::count(stream.groups().len())),
-        ("first-entry", entry(stream.first())),
+    map_reply(common_info_fields(stream).into_iter().chain([
+        ("groups", CallReply::from_count(stream.groups().len())),
+        ("first-entry", entry(stream.first_entry())),
         ("last-entry", entry(last)),
     ]))
 }
 
-fn group(stream: &Stream, name: Item<'_>, group: Group) -> Output {
-    map([
-        ("name", Output::Bytes(name.to_bytes())),
-        ("consumers", Output::count(stream.consumers(group).len())),
-        ("pending", Output::count(stream.pending(group, &(Id::ZERO..=Id::MAX)).len())),
-        ("last-delivered-id", group.last.output()),
-        ("entries-read", option(group.read)),
-        ("lag", option(stream.lag(group))),
+fn group_info(stream: &Stream, name: ItemRef<'_>, group: ConsumerGroup) -> CallReply {
+    map_reply([
+        ("name", CallReply::Bytes(name.to_bytes())),
+        ("consumers", CallReply::from_count(stream.consumers(group).len())),
+        (
+            "pending",
+            CallReply::from_count(stream.pending_range(group, &(StreamEntryId::ZERO..=StreamEntryId::MAX)).len()),
+        ),
+        ("last-delivered-id", group.last_delivered.to_reply()),
+        ("entries-read", integer_or_nil(group.entries_read)),
+        ("lag", integer_or_nil(stream.group_lag(group))),
     ])
 }
 
-fn consumer(stream: &Stream, name: Item<'_>, consumer: Consumer, now: LogTime) -> Output {
-    map([
-        ("name", Output::Bytes(name.to_bytes())),
-        ("pending", Output::count(stream.taken_by(consumer, &(Id::ZERO..=Id::MAX)).len())),
-        ("idle", number(now.0.saturating_sub(consumer.seen.0))),
+fn consumer_info(stream: &Stream, name: ItemRef<'_>, consumer: StreamConsumer, now: LogTime) -> CallReply {
+    map_reply([
+        ("name", CallReply::Bytes(name.to_bytes())),
+        (
+            "pending",
+            CallReply::from_count(
+                stream.consumer_pending_range(consumer, &(StreamEntryId::ZERO..=StreamEntryId::MAX)).len(),
+            ),
+        ),
+        ("idle", integer_reply(now.0.saturating_sub(consumer.seen_at.0))),
     ])
 }
 
 /// Returns the full reply, with up to `count` entries of each kind.
-fn all(stream: &Stream, count: usize, mut room: ReplyBudget) -> Result<Output, Failure> {
-    let entries = Stream::outputs(stream.entries(stream.all()).take(count), &mut room)?;
+fn full_stream_info(stream: &Stream, count: usize, mut room: ReplyBudget) -> Result<CallReply, Failure> {
+    let entries = Stream::entries_reply(stream.entries(stream.entry_range()).take(count), &mut room)?;
     let groups = stream.groups().into_iter();
-    let groups = groups.map(|(name, group)| in_full(stream, name, group, count, &mut room));
-    let groups = Output::List(groups.collect::<Result<_, _>>()?);
-    Ok(map(beginning(stream).into_iter().chain([("entries", entries), ("groups", groups)])))
+    let groups = groups.map(|(name, group)| full_group_info(stream, name, group, count, &mut room));
+    let groups = CallReply::List(groups.collect::<Result<_, _>>()?);
+    Ok(map_reply(common_info_fields(stream).into_iter().chain([("entries", entries), ("groups", groups)])))
 }
 
-fn in_full(
+fn full_group_info(
     stream: &Stream,
-    name: Item<'_>,
-    group: Group,
+    name: ItemRef<'_>,
+    group: ConsumerGroup,
     count: usize,
     room: &mut ReplyBudget,
-) -> Result<Output, Failure> {
-    let (every, consumers) = (Id::ZERO..=Id::MAX, stream.consumers(group));
+) -> Result<CallReply, Failure> {
+    let (every, consumers) = (StreamEntryId::ZERO..=StreamEntryId::MAX, stream.consumers(group));
     let name_of = |number| {
         let found = consumers.iter().find(|(_, it)| it.number == number);
-        found.map_or(Output::Nil, |(name, _)| Output::Bytes(name.to_bytes()))
+        found.map_or(CallReply::Nil, |(name, _)| CallReply::Bytes(name.to_bytes()))
     };
-    let taken = stream.pending(group, &every);
-    let pending = stream.all_pending(taken.clone()).take(count).map(|(id, it)| {
-        let row =
-            vec![id.output(), name_of(it.consumer), number(it.delivered_at.0), number(it.times)];
-        room.take(Output::List(row), INSTEAD)
+    let taken = stream.pending_range(group, &every);
+    let pending = stream.pending_entries(taken.clone()).take(count).map(|(id, it)| {
+        let row = vec![
+            id.to_reply(),
+            name_of(it.consumer),
+            integer_reply(it.delivered_at.0),
+            integer_reply(it.delivery_count),
+        ];
+        room.charge_reply(CallReply::List(row), TOO_LARGE_HINT)
     });
-    let pending = Output::List(pending.collect::<Result<_, _>>()?);
+    let pending = CallReply::List(pending.collect::<Result<_, _>>()?);
     let consumers = consumers.iter().map(|(name, consumer)| {
-        let taken = stream.taken_by(*consumer, &every);
-        let (pel_count, ids) = (Output::count(taken.len()), stream.taken(taken).take(count));
+        let taken = stream.consumer_pending_range(*consumer, &every);
+        let (pel_count, ids) = (CallReply::from_count(taken.len()), stream.consumer_pending_ids(taken).take(count));
         let pending = ids.filter_map(|id| Some((id, stream.pending_entry(group, id)?)));
         let pending = pending.map(|(id, it)| {
-            let row = vec![id.output(), number(it.delivered_at.0), number(it.times)];
-            room.take(Output::List(row), INSTEAD)
+            let row = vec![id.to_reply(), integer_reply(it.delivered_at.0), integer_reply(it.delivery_count)];
+            room.charge_reply(CallReply::List(row), TOO_LARGE_HINT)
         });
-        Ok(map([
-            ("name", Output::Bytes(name.to_bytes())),
-            ("seen-time", number(consumer.seen.0)),
+        Ok(map_reply([
+            ("name", CallReply::Bytes(name.to_bytes())),
+            ("seen-time", integer_reply(consumer.seen_at.0)),
             ("pel-count", pel_count),
-            ("pending", Output::List(pending.collect::<Result<_, Failure>>()?)),
+            ("pending", CallReply::List(pending.collect::<Result<_, Failure>>()?)),
         ]))
     });
-    let consumers = Output::List(consumers.collect::<Result<_, Failure>>()?);
-    Ok(map([
-        ("name", Output::Bytes(name.to_bytes())),
-        ("last-delivered-id", group.last.output()),
-        ("entries-read", option(group.read)),
-        ("lag", option(stream.lag(group))),
-        ("pel-count", Output::count(taken.len())),
+    let consumers = CallReply::List(consumers.collect::<Result<_, Failure>>()?);
+    Ok(map_reply([
+        ("name", CallReply::Bytes(name.to_bytes())),
+        ("last-delivered-id", group.last_delivered.to_reply()),
+        ("entries-read", integer_or_nil(group.entries_read)),
+        ("lag", integer_or_nil(stream.group_lag(group))),
+        ("pel-count", CallReply::from_count(taken.len())),
         ("pending", pending),
         ("consumers", consumers),
     ]))

@@ -3,61 +3,61 @@
 use bytes::Bytes;
 use steadfast_codec::types::Key;
 
-use super::name;
-use crate::commands::args::Args;
+use super::parse_name;
+use crate::commands::args::ArgParser;
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run, Write};
-use crate::entry::call::Output;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteFn};
+use crate::entry::call::CallReply;
 use crate::failure::{Failure, FailureKind};
-use crate::permissions::Category;
-use crate::values::collection::Content;
+use crate::permissions::AclCategory;
+use crate::values::collection::KeyContent;
 use crate::values::stream::Stream;
-use crate::values::stream::group::Group;
-use crate::values::stream::id::Id;
+use crate::values::stream::group::ConsumerGroup;
+use crate::values::stream::id::StreamEntryId;
 
-pub(crate) const XGROUP: Operation = Operation {
+pub(crate) const XGROUP: CommandSpec = CommandSpec {
     name: "XGROUP",
-    words: "CREATE|SETID|DESTROY|CREATECONSUMER|DELCONSUMER key group [id|$|consumer] [MKSTREAM] [ENTRIESREAD entries-read]",
+    synopsis: "CREATE|SETID|DESTROY|CREATECONSUMER|DELCONSUMER key group [id|$|consumer] [MKSTREAM] [ENTRIESREAD entries-read]",
     summary: "Creates or destroys a consumer group, sets its last delivered ID, or adds or deletes a consumer and its pending entries.",
-    category: Category::Stream,
-    keys: Keys::SECOND,
+    category: AclCategory::Stream,
+    keys: KeySpec::SECOND,
     cost: Cost::KEYS,
-    run: Run::Write(|args| {
-        let what = args.subcommand(&[
+    handler: CommandHandler::Write(|args| {
+        let what = args.next_subcommand(&[
             ("CREATE", "key group id [option ...]"),
             ("SETID", "key group id [option ...]"),
             ("DESTROY", "key group"),
             ("CREATECONSUMER", "key group consumer"),
             ("DELCONSUMER", "key group consumer"),
         ])?;
-        let (key, group) = (args.key()?, name(args)?);
+        let (key, group) = (args.next_key()?, parse_name(args)?);
         match what {
-            "CREATE" => create(args, key, group),
-            "SETID" => set_id(args, key, group),
-            "DESTROY" => Ok(destroy(key, group)),
+            "CREATE" => parse_xgroup_create(args, key, group),
+            "SETID" => parse_xgroup_setid(args, key, group),
+            "DESTROY" => Ok(destroy_group(key, group)),
             "CREATECONSUMER" => {
-                let consumer = name(args)?;
+                let consumer = parse_name(args)?;
                 Ok(Box::new(move |edit| {
                     let now = edit.now();
-                    expect(edit.find::<Stream>(&key)?)?;
-                    edit.by("XGROUP-CREATECONSUMER").update(&key, |stream: &mut Stream| {
-                        let group = expect_group(stream, &key, &group)?;
+                    require_stream(edit.get_typed::<Stream>(&key)?)?;
+                    edit.set_event_name("XGROUP-CREATECONSUMER").update_collection(&key, |stream: &mut Stream| {
+                        let group = require_group(stream, &key, &group)?;
                         let is_new = stream.consumer(group, &consumer).is_none();
                         if is_new {
-                            stream.see(group, &consumer, now);
+                            stream.touch_consumer(group, &consumer, now);
                         }
-                        Ok(Output::Integer(is_new.into()))
+                        Ok(CallReply::Integer(is_new.into()))
                     })
                 }))
             }
             _delconsumer => {
-                let consumer = name(args)?;
+                let consumer = parse_name(args)?;
                 Ok(Box::new(move |edit| {
-                    let visits = edit.visits();
-                    expect(edit.find::<Stream>(&key)?)?;
-                    edit.by("XGROUP-DELCONSUMER").update(&key, |stream: &mut Stream| {
-                        let group = expect_group(stream, &key, &group)?;
-                        Ok(Output::count(stream.remove_consumer(group, &consumer, visits)?))
+                    let visits = edit.visit_budget();
+                    require_stream(edit.get_typed::<Stream>(&key)?)?;
+                    edit.set_event_name("XGROUP-DELCONSUMER").update_collection(&key, |stream: &mut Stream| {
+                        let group = require_group(stream, &key, &group)?;
+                        Ok(CallReply::from_count(stream.remove_consumer(group, &consumer, visits)?))
                     })
                 }))
             }
@@ -65,70 +65,60 @@ pub(crate) const XGROUP: Operation = Operation {
     }),
 };
 
-/// Fails unless the stream exists.
-fn expect(stream: Option<&Stream>) -> Result<&Stream, Failure> {
+fn require_stream(stream: Option<&Stream>) -> Result<&Stream, Failure> {
     stream.ok_or_else(|| "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to create an empty stream automatically.".into())
 }
 
-fn expect_group(stream: &Stream, key: &Key, name: &[u8]) -> Result<Group, Failure> {
+fn require_group(stream: &Stream, key: &Key, name: &[u8]) -> Result<ConsumerGroup, Failure> {
     stream.group(name).ok_or_else(|| no_such_group(key, name))
 }
 
-/// Returns the error for a missing group.
 pub(super) fn no_such_group(key: &Key, name: &[u8]) -> Failure {
     let (key, name) = (String::from_utf8_lossy(key.as_bytes()), String::from_utf8_lossy(name));
-    Failure::new(
-        FailureKind::NoGroup,
-        format!("No such consumer group '{name}' for key name '{key}'"),
-    )
+    Failure::new(FailureKind::NoGroup, format!("No such consumer group '{name}' for key name '{key}'"))
 }
 
-fn destroy(key: Key, name: Bytes) -> Write {
+fn destroy_group(key: Key, name: Bytes) -> WriteFn {
     Box::new(move |edit| {
-        expect(edit.find::<Stream>(&key)?)?;
-        edit.by("XGROUP-DESTROY").update(&key, |stream: &mut Stream| {
+        require_stream(edit.get_typed::<Stream>(&key)?)?;
+        edit.set_event_name("XGROUP-DESTROY").update_collection(&key, |stream: &mut Stream| {
             let existed = stream.group(&name).map(|group| stream.remove_group(&name, group));
-            Ok(Output::Integer(existed.is_some().into()))
+            Ok(CallReply::Integer(existed.is_some().into()))
         })
     })
 }
 
 /// The id after which a group reads.
 #[derive(Clone, Copy, Debug)]
-struct Start {
+struct GroupStartArgs {
     /// `None`: the last one.
-    id: Option<Id>,
-    read: Option<u64>,
+    id: Option<StreamEntryId>,
+    entries_read: Option<u64>,
     /// Whether to create the stream too.
-    makes: bool,
+    mkstream: bool,
 }
 
-impl Start {
-    fn parse(args: &mut Args<'_>, what: &str) -> Result<Self, Failure> {
-        let id = args.bytes()?;
+impl GroupStartArgs {
+    fn parse(args: &mut ArgParser<'_>, what: &str) -> Result<Self, Failure> {
+        let id = args.next_bytes()?;
         let id = match &id[..] {
             b"$" => None,
-            b"-" if what == "SETID" => Some(Id::ZERO),
-            b"+" if what == "SETID" => Some(Id::MAX),
-            id => Some(Id::parse(id, 0)?),
+            b"-" if what == "SETID" => Some(StreamEntryId::ZERO),
+            b"+" if what == "SETID" => Some(StreamEntryId::MAX),
+            id => Some(StreamEntryId::parse(id, 0)?),
         };
-        let mut start = Self { id, read: None, makes: false };
-        while let Some(option) = args.option() {
+        let mut start = Self { id, entries_read: None, mkstream: false };
+        while let Some(option) = args.next_option() {
             match option.as_str() {
-                "MKSTREAM" if what == "CREATE" => start.makes = true,
-                "ENTRIESREAD" if 0 < args.left() => {
-                    start.read = match args.integer()? {
+                "MKSTREAM" if what == "CREATE" => start.mkstream = true,
+                "ENTRIESREAD" if 0 < args.remaining() => {
+                    start.entries_read = match args.next_integer()? {
                         -1 => None,
-                        read => Some(
-                            u64::try_from(read)
-                                .or(Err("value for ENTRIESREAD must be positive or -1"))?,
-                        ),
+                        read => Some(u64::try_from(read).or(Err("value for ENTRIESREAD must be positive or -1"))?),
                     };
                 }
                 _ => {
-                    let why = format!(
-                        "unknown subcommand or wrong number of arguments for '{what}'. Try XGROUP HELP."
-                    );
+                    let why = format!("unknown subcommand or wrong number of arguments for '{what}'. Try XGROUP HELP.");
                     return Err(why.into());
                 }
             }
@@ -137,44 +127,40 @@ impl Start {
     }
 }
 
-fn create(args: &mut Args<'_>, key: Key, name: Bytes) -> Result<Write, Failure> {
-    let Start { id, read, makes } = Start::parse(args, "CREATE")?;
+fn parse_xgroup_create(args: &mut ArgParser<'_>, key: Key, name: Bytes) -> Result<WriteFn, Failure> {
+    let GroupStartArgs { id, entries_read, mkstream } = GroupStartArgs::parse(args, "CREATE")?;
     Ok(Box::new(move |edit| {
-        match edit.find::<Stream>(&key)? {
-            None if makes => {
+        match edit.get_typed::<Stream>(&key)? {
+            None if mkstream => {
                 let mut stream = Stream::default();
-                stream.add_group(&name, id.unwrap_or_default(), read);
-                edit.by("XGROUP-CREATE").put_content(
-                    &key,
-                    Content::Collection(stream.into()),
-                    None,
-                );
-                return Ok(Output::Done);
+                stream.add_group(&name, id.unwrap_or_default(), entries_read);
+                edit.set_event_name("XGROUP-CREATE").put_content(&key, KeyContent::Collection(stream.into()), None);
+                return Ok(CallReply::Done);
             }
             found => {
-                expect(found)?;
+                require_stream(found)?;
             }
         }
-        edit.by("XGROUP-CREATE").update(&key, |stream: &mut Stream| {
+        edit.set_event_name("XGROUP-CREATE").update_collection(&key, |stream: &mut Stream| {
             if stream.group(&name).is_some() {
                 return Err(Failure::custom("BUSYGROUP Consumer Group name already exists"));
             }
-            let last = stream.head().last;
-            stream.add_group(&name, id.unwrap_or(last), read);
-            Ok(Output::Done)
+            let last = stream.metadata().last_id;
+            stream.add_group(&name, id.unwrap_or(last), entries_read);
+            Ok(CallReply::Done)
         })
     }))
 }
 
-fn set_id(args: &mut Args<'_>, key: Key, name: Bytes) -> Result<Write, Failure> {
-    let Start { id, read, .. } = Start::parse(args, "SETID")?;
+fn parse_xgroup_setid(args: &mut ArgParser<'_>, key: Key, name: Bytes) -> Result<WriteFn, Failure> {
+    let GroupStartArgs { id, entries_read, .. } = GroupStartArgs::parse(args, "SETID")?;
     Ok(Box::new(move |edit| {
-        expect(edit.find::<Stream>(&key)?)?;
-        edit.by("XGROUP-SETID").update(&key, |stream: &mut Stream| {
-            let group = expect_group(stream, &key, &name)?;
-            let last = id.unwrap_or(stream.head().last);
-            stream.set_group(&name, Group { last, read, ..group });
-            Ok(Output::Done)
+        require_stream(edit.get_typed::<Stream>(&key)?)?;
+        edit.set_event_name("XGROUP-SETID").update_collection(&key, |stream: &mut Stream| {
+            let group = require_group(stream, &key, &name)?;
+            let last_delivered = id.unwrap_or(stream.metadata().last_id);
+            stream.set_group(&name, ConsumerGroup { last_delivered, entries_read, ..group });
+            Ok(CallReply::Done)
         })
     }))
 }

@@ -1,72 +1,70 @@
 //! Reading the entries of a stream.
 
-use crate::commands::args::{Args, SYNTAX_ERROR};
+use crate::commands::args::{ArgParser, SYNTAX_ERROR};
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Read, Run};
-use crate::entry::call::Output;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadFn};
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::permissions::Category;
-use crate::values::stream::id::Id;
-use crate::values::stream::{INSTEAD, Stream};
+use crate::permissions::AclCategory;
+use crate::values::stream::id::StreamEntryId;
+use crate::values::stream::{Stream, TOO_LARGE_HINT};
 
-pub(crate) const XLEN: Operation = Operation {
+pub(crate) const XLEN: CommandSpec = CommandSpec {
     name: "XLEN",
-    words: "key",
+    synopsis: "key",
     summary: "Returns the number of entries in a stream.",
-    category: Category::Stream,
-    keys: Keys::FIRST,
+    category: AclCategory::Stream,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS.short_reply(),
-    run: Run::Read(|args| {
-        let key = args.key()?;
-        Ok(Box::new(move |view| {
-            Ok(Output::count(view.find::<Stream>(&key)?.map_or(0, Stream::len)))
-        }))
+    handler: CommandHandler::Read(|args| {
+        let key = args.next_key()?;
+        Ok(Box::new(move |view| Ok(CallReply::from_count(view.get_typed::<Stream>(&key)?.map_or(0, Stream::len)))))
     }),
 };
 
-pub(crate) const XRANGE: Operation = Operation {
+pub(crate) const XRANGE: CommandSpec = CommandSpec {
     name: "XRANGE",
-    words: "key start end [COUNT count]",
+    synopsis: "key start end [COUNT count]",
     summary: "Returns the stream entries in an ID range. - and + are the lowest and highest IDs, and ( excludes an ID.",
-    category: Category::Stream,
-    keys: Keys::FIRST,
+    category: AclCategory::Stream,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(|args| range(args, false)),
+    handler: CommandHandler::Read(|args| parse_xrange(args, false)),
 };
 
-pub(crate) const XREVRANGE: Operation = Operation {
+pub(crate) const XREVRANGE: CommandSpec = CommandSpec {
     name: "XREVRANGE",
-    words: "key end start [COUNT count]",
+    synopsis: "key end start [COUNT count]",
     summary: "Like XRANGE, in reverse order.",
-    run: Run::Read(|args| range(args, true)),
+    handler: CommandHandler::Read(|args| parse_xrange(args, true)),
     ..XRANGE
 };
 
-fn range(args: &mut Args<'_>, reversed: bool) -> Result<Read, Failure> {
-    let (key, first, last) = (args.key()?, args.bytes()?, args.bytes()?);
-    let ids = if reversed { Id::range(last, first) } else { Id::range(first, last) }?;
+fn parse_xrange(args: &mut ArgParser<'_>, reversed: bool) -> Result<ReadFn, Failure> {
+    let (key, first, last) = (args.next_key()?, args.next_bytes()?, args.next_bytes()?);
+    let ids = if reversed { StreamEntryId::parse_range(last, first) } else { StreamEntryId::parse_range(first, last) }?;
     let mut count = None;
-    while let Some(option) = args.option() {
-        if option != "COUNT" || args.left() == 0 {
+    while let Some(option) = args.next_option() {
+        if option != "COUNT" || args.remaining() == 0 {
             return Err(SYNTAX_ERROR);
         }
-        count = Some(usize::try_from(args.integer()?).unwrap_or(0));
+        count = Some(usize::try_from(args.next_integer()?).unwrap_or(0));
     }
     Ok(Box::new(move |view| {
-        let Some(stream) = view.find::<Stream>(&key)? else { return Ok(Output::List(Vec::new())) };
+        let Some(stream) = view.get_typed::<Stream>(&key)? else { return Ok(CallReply::List(Vec::new())) };
         if count == Some(0) {
-            return Ok(Output::Nil);
+            return Ok(CallReply::Nil);
         }
-        let (mut places, mut room) = (stream.between(&ids), view.room());
+        let (mut places, mut room) = (stream.range_of_ids(&ids), view.reply_budget());
         let count = count.unwrap_or(usize::MAX).min(places.len());
         if !reversed {
             places.end = places.start + count;
-            return Stream::outputs(stream.entries(places), &mut room);
+            return Stream::entries_reply(stream.entries(places), &mut room);
         }
         places.start = places.end - count;
-        let entries = stream.entries(places).map(|it| room.take(it.output(), INSTEAD));
+        let entries = stream.entries(places).map(|it| room.charge_reply(it.to_reply(), TOO_LARGE_HINT));
         let mut entries = entries.collect::<Result<Vec<_>, _>>()?;
         entries.reverse();
-        Ok(Output::List(entries))
+        Ok(CallReply::List(entries))
     }))
 }

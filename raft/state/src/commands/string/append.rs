@@ -1,52 +1,52 @@
 //! Changing a part of a value.
 
-use super::{extended, replace};
+use super::{replace_keep_ttl, zero_padded_value};
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run};
-use crate::entry::call::Output;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
+use crate::entry::call::CallReply;
 use crate::limit;
-use crate::permissions::Category;
+use crate::permissions::AclCategory;
 
-pub(crate) const APPEND: Operation = Operation {
+pub(crate) const APPEND: CommandSpec = CommandSpec {
     name: "APPEND",
-    words: "key value",
+    synopsis: "key value",
     summary: "Appends to a string and returns its length.",
-    category: Category::String,
-    keys: Keys::FIRST,
+    category: AclCategory::String,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS.short_reply(),
-    run: Run::Write(|args| {
-        let (key, more) = (args.key()?, args.value()?);
+    handler: CommandHandler::Write(|args| {
+        let (key, more) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |edit| {
-            let mut bytes = extended(edit, &key, 0)?;
+            let mut bytes = zero_padded_value(edit, &key, 0)?;
             bytes.extend_from_slice(more.as_bytes());
             let len = i64::try_from(bytes.len()).expect("twice a value's bound");
-            replace(edit, &key, bytes)?;
-            Ok(Output::Integer(len))
+            replace_keep_ttl(edit, &key, bytes)?;
+            Ok(CallReply::Integer(len))
         }))
     }),
 };
 
-pub(crate) const SETRANGE: Operation = Operation {
+pub(crate) const SETRANGE: CommandSpec = CommandSpec {
     name: "SETRANGE",
-    words: "key offset value",
+    synopsis: "key offset value",
     summary: "Overwrites a string from an offset and returns its length.",
-    category: Category::String,
-    keys: Keys::FIRST,
+    category: AclCategory::String,
+    keys: KeySpec::FIRST,
     cost: Cost::LONGEST_STRING.short_reply(),
-    run: Run::Write(|args| {
-        let (key, offset, part) = (args.key()?, args.integer()?, args.value()?);
+    handler: CommandHandler::Write(|args| {
+        let (key, offset, part) = (args.next_key()?, args.next_integer()?, args.next_value()?);
         let start = usize::try_from(offset).map_err(|_negative| "offset is out of range")?;
-        let end = start.checked_add(part.as_bytes().len()).ok_or(limit::STRING)?;
+        let end = start.checked_add(part.as_bytes().len()).ok_or(limit::STRING_TOO_LONG)?;
         Ok(Box::new(move |edit| {
             // An empty write does not extend the value.
             let len = if part.as_bytes().is_empty() { 0 } else { end };
-            let mut bytes = extended(edit, &key, len)?;
+            let mut bytes = zero_padded_value(edit, &key, len)?;
             let total = i64::try_from(bytes.len()).expect("a value is bounded");
             if 0 < len {
                 bytes[start..end].copy_from_slice(part.as_bytes());
-                replace(edit, &key, bytes)?;
+                replace_keep_ttl(edit, &key, bytes)?;
             }
-            Ok(Output::Integer(total))
+            Ok(CallReply::Integer(total))
         }))
     }),
 };

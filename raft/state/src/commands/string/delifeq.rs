@@ -1,53 +1,53 @@
 //! `DELIFEQ`, as in Valkey 9: releases a lock only if the caller still holds it.
 
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run};
-use crate::entry::call::Output;
-use crate::permissions::Category;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
+use crate::entry::call::CallReply;
+use crate::permissions::AclCategory;
 
 /// Deletes a key if it has the given value.
-pub const DELIFEQ: Operation = Operation {
+pub(crate) const DELIFEQ: CommandSpec = CommandSpec {
     name: "DELIFEQ",
-    words: "key value",
+    synopsis: "key value",
     summary: "Deletes a key if it has this value. Returns 1 if it was deleted, otherwise 0.",
-    category: Category::String,
-    keys: Keys::FIRST,
+    category: AclCategory::String,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Write(|args| {
-        let (key, value) = (args.key()?, args.bytes()?.clone());
+    handler: CommandHandler::Write(|args| {
+        let (key, value) = (args.next_key()?, args.next_bytes()?.clone());
         Ok(Box::new(move |edit| {
-            let is_equal = edit.string(&key)?.is_some_and(|stored| value == stored.value_bytes());
-            Ok(Output::Integer((is_equal && edit.remove(&key)).into()))
+            let is_equal = edit.get_string(&key)?.is_some_and(|stored| value == stored.value_bytes());
+            Ok(CallReply::Integer((is_equal && edit.remove(&key)).into()))
         }))
     }),
 };
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::{Operation, run_call};
+    use crate::commands::{CommandSpec, run_call};
     use crate::context::CallContext;
-    use crate::entry::call::{Call, Output};
+    use crate::entry::call::{CallReply, RedisCall};
     use crate::failure::WRONG_TYPE;
-    use crate::keyspace::{Changes, Keyspace};
+    use crate::keyspace::{EntryChanges, Keyspace};
 
     #[test]
     fn delifeq_deletes_only_an_equal_string() {
         let mut keyspace = Keyspace::default();
         for (command, expected) in [
-            ("SET lock ann", Output::Done),
-            ("DELIFEQ lock an", Output::Integer(0)),
-            ("DELIFEQ lock ann", Output::Integer(1)),
-            ("EXISTS lock", Output::Integer(0)),
-            ("DELIFEQ lock ann", Output::Integer(0)),
-            ("SADD set ann", Output::Integer(1)),
-            ("DELIFEQ set ann", Output::Failed(WRONG_TYPE)),
-            ("EXISTS set", Output::Integer(1)),
+            ("SET lock ann", CallReply::Done),
+            ("DELIFEQ lock an", CallReply::Integer(0)),
+            ("DELIFEQ lock ann", CallReply::Integer(1)),
+            ("EXISTS lock", CallReply::Integer(0)),
+            ("DELIFEQ lock ann", CallReply::Integer(0)),
+            ("SADD set ann", CallReply::Integer(1)),
+            ("DELIFEQ set ann", CallReply::Failed(WRONG_TYPE)),
+            ("EXISTS set", CallReply::Integer(1)),
         ] {
             let mut words = command.split(' ');
-            let (operation, _) = Operation::named(words.next().unwrap().as_bytes()).unwrap();
-            let call = Call { operation, words: words.map(Into::into).collect() };
-            let context = CallContext::outside(0);
-            let output = run_call(&call, &mut keyspace, &mut Changes::default(), context);
+            let (operation, _) = CommandSpec::by_name(words.next().unwrap().as_bytes()).unwrap();
+            let call = RedisCall { operation, args: words.map(Into::into).collect() };
+            let context = CallContext::unlogged(0);
+            let output = run_call(&call, &mut keyspace, &mut EntryChanges::default(), context);
             assert_eq!(output, expected, "{command}");
         }
     }

@@ -3,90 +3,90 @@
 use bytes::Bytes;
 use steadfast_codec::limits;
 
-use super::range;
-use crate::commands::args::Args;
+use super::resolve_range;
+use crate::commands::args::ArgParser;
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Read, Run};
-use crate::entry::call::Output;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadFn};
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::stored::Stored;
-use crate::permissions::Category;
+use crate::keyspace::stored::StoredKey;
+use crate::permissions::AclCategory;
 
-pub(crate) const GET: Operation = Operation {
+pub(crate) const GET: CommandSpec = CommandSpec {
     name: "GET",
-    words: "key",
+    synopsis: "key",
     summary: "Returns a value.",
-    category: Category::String,
-    keys: Keys::FIRST,
+    category: AclCategory::String,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS.value_reply(),
-    run: Run::Read(|args| {
-        let key = args.key()?;
+    handler: CommandHandler::Read(|args| {
+        let key = args.next_key()?;
         Ok(Box::new(move |view| {
-            let value = view.string(&key)?.map(|stored| stored.value().into_bytes());
-            Ok(value.map_or(Output::Nil, Output::Bytes))
+            let value = view.get_string(&key)?.map(|stored| stored.value().into_bytes());
+            Ok(value.map_or(CallReply::Nil, CallReply::Bytes))
         }))
     }),
 };
 
-pub(crate) const STRLEN: Operation = Operation {
+pub(crate) const STRLEN: CommandSpec = CommandSpec {
     name: "STRLEN",
-    words: "key",
+    synopsis: "key",
     summary: "Returns the length of a string.",
-    category: Category::String,
-    keys: Keys::FIRST,
+    category: AclCategory::String,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS.short_reply(),
-    run: Run::Read(|args| {
-        let key = args.key()?;
+    handler: CommandHandler::Read(|args| {
+        let key = args.next_key()?;
         Ok(Box::new(move |view| {
-            let len = view.string(&key)?.map_or(0, |stored| stored.value_bytes().len());
-            Ok(Output::Integer(i64::try_from(len).expect("a value is bounded")))
+            let len = view.get_string(&key)?.map_or(0, |stored| stored.value_bytes().len());
+            Ok(CallReply::Integer(i64::try_from(len).expect("a value is bounded")))
         }))
     }),
 };
 
-pub(crate) const GETRANGE: Operation = Operation {
+pub(crate) const GETRANGE: CommandSpec = CommandSpec {
     name: "GETRANGE",
-    words: "key start end",
+    synopsis: "key start end",
     summary: "Returns a substring by inclusive byte offsets.",
-    category: Category::String,
-    keys: Keys::FIRST,
+    category: AclCategory::String,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(part),
+    handler: CommandHandler::Read(parse_getrange),
 };
 
 /// Its old name.
-pub const SUBSTR: Operation = Operation { name: "SUBSTR", ..GETRANGE };
+pub(crate) const SUBSTR: CommandSpec = CommandSpec { name: "SUBSTR", ..GETRANGE };
 
-fn part(args: &mut Args<'_>) -> Result<Read, Failure> {
-    let (key, start, end) = (args.key()?, args.integer()?, args.integer()?);
+fn parse_getrange(args: &mut ArgParser<'_>) -> Result<ReadFn, Failure> {
+    let (key, start, end) = (args.next_key()?, args.next_integer()?, args.next_integer()?);
     Ok(Box::new(move |view| {
-        let value = view.string(&key)?.map(|it| it.value().into_bytes()).unwrap_or_default();
-        let part = if end < start && start < 0 { 0..0 } else { range(start, end, value.len()) };
-        Ok(Output::Bytes(value.slice(part)))
+        let value = view.get_string(&key)?.map(|it| it.value().into_bytes()).unwrap_or_default();
+        let part = if end < start && start < 0 { 0..0 } else { resolve_range(start, end, value.len()) };
+        Ok(CallReply::Bytes(value.slice(part)))
     }))
 }
 
-pub(crate) const MGET: Operation = Operation {
+pub(crate) const MGET: CommandSpec = CommandSpec {
     name: "MGET",
-    words: "key [key ...]",
+    synopsis: "key [key ...]",
     summary: "Returns the values of multiple keys; nil if missing or not a string.",
-    category: Category::String,
-    keys: Keys::ALL,
+    category: AclCategory::String,
+    keys: KeySpec::ALL,
     cost: Cost::ARGUMENTS,
-    run: Run::Read(|args| {
-        let keys = args.keys()?;
+    handler: CommandHandler::Read(|args| {
+        let keys = args.remaining_keys()?;
         Ok(Box::new(move |view| {
             let mut room = limits::SCAN_PAGE_BYTES_MAX;
             let values = keys.iter().map(|key| {
-                let value = view.get(key).and_then(Stored::plain);
+                let value = view.get(key).and_then(StoredKey::as_string);
                 let value: Option<Bytes> = value.map(|it| it.value().into_bytes());
                 let len = value.as_ref().map_or(0, Bytes::len);
                 room = room
                     .checked_sub(len)
-                    .ok_or_else(|| Failure::limit("the values are too large together"))?;
-                Ok(value.map_or(Output::Nil, Output::Bytes))
+                    .ok_or_else(|| Failure::limit_exceeded("the values are too large together"))?;
+                Ok(value.map_or(CallReply::Nil, CallReply::Bytes))
             });
-            Ok(Output::List(values.collect::<Result<_, Failure>>()?))
+            Ok(CallReply::List(values.collect::<Result<_, Failure>>()?))
         }))
     }),
 };

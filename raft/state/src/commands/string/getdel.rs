@@ -1,23 +1,23 @@
 //! `GETDEL`: read and delete.
 
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run};
-use crate::entry::call::Output;
-use crate::permissions::Category;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
+use crate::entry::call::CallReply;
+use crate::permissions::AclCategory;
 
-pub(crate) const GETDEL: Operation = Operation {
+pub(crate) const GETDEL: CommandSpec = CommandSpec {
     name: "GETDEL",
-    words: "key",
+    synopsis: "key",
     summary: "Returns a value and deletes its key.",
-    category: Category::String,
-    keys: Keys::FIRST,
+    category: AclCategory::String,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS.value_reply(),
-    run: Run::Write(|args| {
-        let key = args.key()?;
+    handler: CommandHandler::Write(|args| {
+        let key = args.next_key()?;
         Ok(Box::new(move |edit| {
-            let value = edit.string(&key)?.map(|stored| stored.value().into_bytes());
+            let value = edit.get_string(&key)?.map(|stored| stored.value().into_bytes());
             edit.remove(&key);
-            Ok(value.map_or(Output::Nil, Output::Bytes))
+            Ok(value.map_or(CallReply::Nil, CallReply::Bytes))
         }))
     }),
 };

@@ -2,30 +2,30 @@
 
 use crate::commands::args::SYNTAX_ERROR;
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run};
-use crate::entry::call::Output;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::stored::Plain;
-use crate::permissions::Category;
+use crate::keyspace::stored::StoredString;
+use crate::permissions::AclCategory;
 
 /// Most pairs of bytes that are compared: the shard does nothing else meanwhile.
 const PAIRS_MAX: usize = 1 << 22;
 
-pub(crate) const LCS: Operation = Operation {
+pub(crate) const LCS: CommandSpec = CommandSpec {
     name: "LCS",
-    words: "key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]",
+    synopsis: "key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]",
     summary: "Returns the longest common subsequence of two strings.",
-    category: Category::String,
-    keys: Keys::TWO,
+    category: AclCategory::String,
+    keys: KeySpec::TWO,
     cost: Cost::LCS.searching(),
-    run: Run::Read(|args| {
-        let (a, b) = (args.key()?, args.key()?);
+    handler: CommandHandler::Read(|args| {
+        let (a, b) = (args.next_key()?, args.next_key()?);
         let (mut len_alone, mut places, mut shortest, mut with_len) = (false, false, 0, false);
-        while let Some(option) = args.option() {
+        while let Some(option) = args.next_option() {
             match option.as_str() {
                 "LEN" => len_alone = true,
                 "IDX" => places = true,
-                "MINMATCHLEN" => shortest = usize::try_from(args.option_integer()?).unwrap_or(0),
+                "MINMATCHLEN" => shortest = usize::try_from(args.next_option_integer()?).unwrap_or(0),
                 "WITHMATCHLEN" => with_len = true,
                 _ => return Err(SYNTAX_ERROR),
             }
@@ -35,42 +35,39 @@ pub(crate) const LCS: Operation = Operation {
         }
         Ok(Box::new(move |view| {
             let not_strings = "The specified keys must contain string values";
-            let value = |key| view.string(key).map_err(|_wrong_type| Failure::from(not_strings));
+            let value = |key| view.get_string(key).map_err(|_wrong_type| Failure::from(not_strings));
             let (a, b) = (value(&a)?, value(&b)?);
-            let [a, b] = [a, b].map(|it| it.map_or(&[][..], Plain::value_bytes));
+            let [a, b] = [a, b].map(|it| it.map_or(&[][..], StoredString::value_bytes));
             if PAIRS_MAX < (a.len() + 1) * (b.len() + 1) {
-                return Err(Failure::limit(
-                    "Insufficient memory, the two values are too long for LCS",
-                ));
+                return Err(Failure::limit_exceeded("Insufficient memory, the two values are too long for LCS"));
             }
-            let common = Common::of(a, b);
+            let common = LcsResult::compute(a, b);
             Ok(if places {
-                common.to_places(shortest, with_len)
+                common.to_idx_reply(shortest, with_len)
             } else if len_alone {
-                number(common.len)
+                integer_reply(common.len)
             } else {
                 let bytes = common.runs.iter().rev().flat_map(|run| &a[run.a..run.a + run.len]);
-                Output::Bytes(bytes.copied().collect::<Vec<_>>().into())
+                CallReply::Bytes(bytes.copied().collect::<Vec<_>>().into())
             })
         }))
     }),
 };
 
-/// A contiguous match in both values.
-struct Stretch {
+struct LcsMatch {
     a: usize,
     b: usize,
     len: usize,
 }
 
 /// What two values have in common, the last run first.
-struct Common {
+struct LcsResult {
     len: usize,
-    runs: Vec<Stretch>,
+    runs: Vec<LcsMatch>,
 }
 
-impl Common {
-    fn of(a: &[u8], b: &[u8]) -> Self {
+impl LcsResult {
+    fn compute(a: &[u8], b: &[u8]) -> Self {
         // The length for each pair of prefixes.
         let width = b.len() + 1;
         let mut lengths = vec![0_u32; (a.len() + 1) * width];
@@ -83,7 +80,7 @@ impl Common {
                 };
             }
         }
-        let (mut i, mut j, mut len, mut runs) = (a.len(), b.len(), 0, Vec::<Stretch>::new());
+        let (mut i, mut j, mut len, mut runs) = (a.len(), b.len(), 0, Vec::<LcsMatch>::new());
         while 0 < i && 0 < j {
             if a[i - 1] == b[j - 1] {
                 (i, j, len) = (i - 1, j - 1, len + 1);
@@ -91,7 +88,7 @@ impl Common {
                     Some(run) if run.a == i + 1 && run.b == j + 1 => {
                         (run.a, run.b, run.len) = (i, j, run.len + 1);
                     }
-                    Some(_) | None => runs.push(Stretch { a: i, b: j, len: 1 }),
+                    Some(_) | None => runs.push(LcsMatch { a: i, b: j, len: 1 }),
                 }
             } else if lengths[(i - 1) * width + j] > lengths[i * width + j - 1] {
                 i -= 1;
@@ -102,21 +99,18 @@ impl Common {
         Self { len, runs }
     }
 
-    fn to_places(&self, shortest: usize, with_len: bool) -> Output {
-        let place = |start: usize, len| Output::List(vec![number(start), number(start + len - 1)]);
+    fn to_idx_reply(&self, shortest: usize, with_len: bool) -> CallReply {
+        let place = |start: usize, len| CallReply::List(vec![integer_reply(start), integer_reply(start + len - 1)]);
         let runs = self.runs.iter().filter(|run| shortest <= run.len).map(|run| {
             let mut places = vec![place(run.a, run.len), place(run.b, run.len)];
-            places.extend(with_len.then(|| number(run.len)));
-            Output::List(places)
+            places.extend(with_len.then(|| integer_reply(run.len)));
+            CallReply::List(places)
         });
-        let word = |word: &'static str| Output::Bytes(word.into());
-        Output::Map(vec![
-            (word("matches"), Output::List(runs.collect())),
-            (word("len"), number(self.len)),
-        ])
+        let arg = |arg: &'static str| CallReply::Bytes(arg.into());
+        CallReply::Map(vec![(arg("matches"), CallReply::List(runs.collect())), (arg("len"), integer_reply(self.len))])
     }
 }
 
-fn number(number: usize) -> Output {
-    Output::Integer(i64::try_from(number).expect("a value is bounded"))
+fn integer_reply(number: usize) -> CallReply {
+    CallReply::Integer(i64::try_from(number).expect("a value is bounded"))
 }

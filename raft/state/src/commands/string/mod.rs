@@ -3,12 +3,12 @@
 pub mod append;
 pub mod bitfield;
 pub mod bits;
-pub mod count;
 pub mod delifeq;
 pub mod get;
 pub mod getdel;
 pub mod getex;
 pub mod hyperloglog;
+pub mod incr;
 pub mod increment;
 pub mod lcs;
 pub mod set;
@@ -17,24 +17,23 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Value};
 
 use crate::failure::Failure;
-use crate::keyspace::Edit;
-use crate::keyspace::stored::Stored;
+use crate::keyspace::WriteView;
+use crate::keyspace::stored::StoredKey;
 use crate::limit;
 
-/// Stores another value under a key, which keeps its deadline.
-fn replace(edit: &mut Edit<'_>, key: &Key, bytes: Vec<u8>) -> Result<(), Failure> {
-    let value = Value::try_from(bytes::Bytes::from(bytes)).map_err(|_too_long| limit::STRING)?;
-    let deadline = edit.get(key).and_then(Stored::deadline);
+fn replace_keep_ttl(edit: &mut WriteView<'_>, key: &Key, bytes: Vec<u8>) -> Result<(), Failure> {
+    let value = Value::try_from(bytes::Bytes::from(bytes)).map_err(|_too_long| limit::STRING_TOO_LONG)?;
+    let deadline = edit.get(key).and_then(StoredKey::deadline);
     edit.put(key, &value, deadline);
     Ok(())
 }
 
 /// Returns a copy of a value, zero-padded to at least `len` bytes. A missing key counts as empty.
-fn extended(edit: &Edit<'_>, key: &Key, len: usize) -> Result<Vec<u8>, Failure> {
+fn zero_padded_value(edit: &WriteView<'_>, key: &Key, len: usize) -> Result<Vec<u8>, Failure> {
     if limits::VALUE_BYTES_MAX < len {
-        return Err(limit::STRING);
+        return Err(limit::STRING_TOO_LONG);
     }
-    let mut bytes = edit.string(key)?.map(|it| it.value_bytes().to_vec()).unwrap_or_default();
+    let mut bytes = edit.get_string(key)?.map(|it| it.value_bytes().to_vec()).unwrap_or_default();
     if bytes.len() < len {
         bytes.resize(len, 0);
     }
@@ -42,7 +41,7 @@ fn extended(edit: &Edit<'_>, key: &Key, len: usize) -> Result<Vec<u8>, Failure> 
 }
 
 /// Resolves a client's inclusive range within `len`; negative indexes count from the end.
-fn range(start: i64, end: i64, len: usize) -> std::ops::Range<usize> {
+fn resolve_range(start: i64, end: i64, len: usize) -> std::ops::Range<usize> {
     let len = i64::try_from(len).unwrap_or(i64::MAX);
     let from_front = |at: i64| if at < 0 { at.saturating_add(len).max(0) } else { at };
     let (start, end) = (from_front(start), from_front(end).min(len - 1));

@@ -2,72 +2,72 @@
 
 use steadfast_codec::types::{Key, Value};
 
-use crate::commands::args::{Args, MILLISECOND, Moment, SECOND, SYNTAX_ERROR};
+use crate::commands::args::{ArgParser, ExpiryTime, MILLISECOND_MS, SECOND_MS, SYNTAX_ERROR};
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run, Write};
-use crate::entry::call::Output;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteFn};
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::Edit;
-use crate::keyspace::stored::Stored;
-use crate::permissions::Category;
+use crate::keyspace::WriteView;
+use crate::keyspace::stored::StoredKey;
+use crate::permissions::AclCategory;
 
-pub(crate) const SET: Operation = Operation {
+pub(crate) const SET: CommandSpec = CommandSpec {
     name: "SET",
-    words: "key value [NX|XX] [GET] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]",
+    synopsis: "key value [NX|XX] [GET] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]",
     summary: "Stores a value.",
-    category: Category::String,
-    keys: Keys::FIRST,
+    category: AclCategory::String,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS.value_reply_with_get(),
-    run: Run::Write(set),
+    handler: CommandHandler::Write(parse_set),
 };
 
-pub(crate) const SETNX: Operation = Operation {
+pub(crate) const SETNX: CommandSpec = CommandSpec {
     name: "SETNX",
-    words: "key value",
+    synopsis: "key value",
     summary: "Stores a value only if the key does not exist.",
-    category: Category::String,
-    keys: Keys::FIRST,
+    category: AclCategory::String,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS.short_reply(),
-    run: Run::Write(|args| {
-        let (key, value) = (args.key()?, args.value()?);
+    handler: CommandHandler::Write(|args| {
+        let (key, value) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |edit| {
             let absent = edit.get(&key).is_none();
             if absent {
                 edit.put(&key, &value, None);
             }
-            Ok(Output::Integer(absent.into()))
+            Ok(CallReply::Integer(absent.into()))
         }))
     }),
 };
 
-pub(crate) const SETEX: Operation = Operation {
+pub(crate) const SETEX: CommandSpec = CommandSpec {
     name: "SETEX",
-    words: "key seconds value",
+    synopsis: "key seconds value",
     summary: "Stores a value with a TTL in seconds.",
-    category: Category::String,
-    keys: Keys::FIRST,
+    category: AclCategory::String,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS.short_reply(),
-    run: Run::Write(|args| set_for(args, SECOND)),
+    handler: CommandHandler::Write(|args| parse_setex(args, SECOND_MS)),
 };
 
-pub(crate) const PSETEX: Operation = Operation {
+pub(crate) const PSETEX: CommandSpec = CommandSpec {
     name: "PSETEX",
-    words: "key milliseconds value",
+    synopsis: "key milliseconds value",
     summary: "Stores a value with a TTL in milliseconds.",
-    category: Category::String,
-    keys: Keys::FIRST,
+    category: AclCategory::String,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS.short_reply(),
-    run: Run::Write(|args| set_for(args, MILLISECOND)),
+    handler: CommandHandler::Write(|args| parse_setex(args, MILLISECOND_MS)),
 };
 
-pub(crate) const GETSET: Operation = Operation {
+pub(crate) const GETSET: CommandSpec = CommandSpec {
     name: "GETSET",
     summary: "Stores a value and returns the old one.",
     cost: Cost::ARGUMENTS.value_reply(),
-    run: Run::Write(|args| {
-        let (key, value) = (args.key()?, args.value()?);
+    handler: CommandHandler::Write(|args| {
+        let (key, value) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |edit| {
-            let before = value_of(edit, &key)?;
+            let before = value_reply(edit, &key)?;
             edit.put(&key, &value, edit.default_deadline(&key));
             Ok(before)
         }))
@@ -75,29 +75,29 @@ pub(crate) const GETSET: Operation = Operation {
     ..SETNX
 };
 
-pub(crate) const MSET: Operation = Operation {
+pub(crate) const MSET: CommandSpec = CommandSpec {
     name: "MSET",
-    words: "key value [key value ...]",
+    synopsis: "key value [key value ...]",
     summary: "Atomically sets multiple keys.",
-    category: Category::String,
-    keys: Keys::PAIRS,
+    category: AclCategory::String,
+    keys: KeySpec::PAIRS,
     cost: Cost::ARGUMENTS.short_reply(),
-    run: Run::Write(|args| {
-        let pairs = pairs(args)?;
+    handler: CommandHandler::Write(|args| {
+        let pairs = parse_key_value_pairs(args)?;
         Ok(Box::new(move |edit| {
             for (key, value) in &pairs {
                 edit.put(key, value, edit.default_deadline(key));
             }
-            Ok(Output::Done)
+            Ok(CallReply::Done)
         }))
     }),
 };
 
-pub(crate) const MSETNX: Operation = Operation {
+pub(crate) const MSETNX: CommandSpec = CommandSpec {
     name: "MSETNX",
     summary: "Atomically sets multiple keys, only if none exists.",
-    run: Run::Write(|args| {
-        let pairs = pairs(args)?;
+    handler: CommandHandler::Write(|args| {
+        let pairs = parse_key_value_pairs(args)?;
         Ok(Box::new(move |edit| {
             let absent = pairs.iter().all(|(key, _)| edit.get(key).is_none());
             if absent {
@@ -105,33 +105,32 @@ pub(crate) const MSETNX: Operation = Operation {
                     edit.put(key, value, None);
                 }
             }
-            Ok(Output::Integer(absent.into()))
+            Ok(CallReply::Integer(absent.into()))
         }))
     }),
     ..MSET
 };
 
 #[derive(Debug, Default)]
-struct Options {
-    /// Whether the key must exist.
-    exists: Option<bool>,
-    returns: bool,
+struct SetOptions {
+    must_exist: Option<bool>,
+    returns_old: bool,
     keeps_ttl: bool,
-    expires: Option<Moment>,
+    expiry: Option<ExpiryTime>,
 }
 
-impl Options {
-    fn parse(args: &mut Args<'_>) -> Result<Self, Failure> {
+impl SetOptions {
+    fn parse(args: &mut ArgParser<'_>) -> Result<Self, Failure> {
         let mut options = Self::default();
-        while let Some(option) = args.option() {
-            let has_life = options.keeps_ttl || options.expires.is_some();
+        while let Some(option) = args.next_option() {
+            let has_life = options.keeps_ttl || options.expiry.is_some();
             match option.as_str() {
-                "NX" if options.exists != Some(true) => options.exists = Some(false),
-                "XX" if options.exists != Some(false) => options.exists = Some(true),
-                "GET" => options.returns = true,
+                "NX" if options.must_exist != Some(true) => options.must_exist = Some(false),
+                "XX" if options.must_exist != Some(false) => options.must_exist = Some(true),
+                "GET" => options.returns_old = true,
                 "KEEPTTL" if !has_life => options.keeps_ttl = true,
                 "EX" | "PX" | "EXAT" | "PXAT" if !has_life => {
-                    options.expires = Some(args.option_moment(&option)?);
+                    options.expiry = Some(args.next_option_expiry(&option)?);
                 }
                 _ => return Err(SYNTAX_ERROR),
             }
@@ -140,48 +139,45 @@ impl Options {
     }
 }
 
-fn set(args: &mut Args<'_>) -> Result<Write, Failure> {
-    let (key, value) = (args.key()?, args.value()?);
-    let options = Options::parse(args)?;
+fn parse_set(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
+    let (key, value) = (args.next_key()?, args.next_value()?);
+    let options = SetOptions::parse(args)?;
     Ok(Box::new(move |edit| {
-        let implied = if options.keeps_ttl {
-            edit.get(&key).and_then(Stored::deadline)
-        } else {
-            edit.default_deadline(&key)
-        };
-        let returned = if options.returns { value_of(edit, &key)? } else { Output::Done };
-        if options.exists.is_some_and(|wanted| wanted != edit.get(&key).is_some()) {
-            return Ok(if options.returns { returned } else { Output::Nil });
+        let implied =
+            if options.keeps_ttl { edit.get(&key).and_then(StoredKey::deadline) } else { edit.default_deadline(&key) };
+        let returned = if options.returns_old { value_reply(edit, &key)? } else { CallReply::Done };
+        if options.must_exist.is_some_and(|wanted| wanted != edit.get(&key).is_some()) {
+            return Ok(if options.returns_old { returned } else { CallReply::Nil });
         }
-        let deadline = options.expires.map(|moment| moment.after(edit.now())).or(implied);
+        let deadline = options.expiry.map(|moment| moment.to_deadline(edit.now())).or(implied);
         edit.put(&key, &value, deadline);
         Ok(returned)
     }))
 }
 
-fn set_for(args: &mut Args<'_>, unit_ms: i64) -> Result<Write, Failure> {
-    let key = args.key()?;
-    let moment = args.moment(unit_ms, Moment::In)?;
+fn parse_setex(args: &mut ArgParser<'_>, unit_ms: i64) -> Result<WriteFn, Failure> {
+    let key = args.next_key()?;
+    let moment = args.next_expiry(unit_ms, ExpiryTime::In)?;
     if moment.ms() <= 0 {
-        return Err(args.invalid_expiry());
+        return Err(args.invalid_expiry_error());
     }
-    let value = args.value()?;
+    let value = args.next_value()?;
     Ok(Box::new(move |edit| {
-        let deadline = moment.after(edit.now());
+        let deadline = moment.to_deadline(edit.now());
         edit.put(&key, &value, Some(deadline));
-        Ok(Output::Done)
+        Ok(CallReply::Done)
     }))
 }
 
-fn pairs(args: &mut Args<'_>) -> Result<Vec<(Key, Value)>, Failure> {
-    let mut pairs = vec![(args.key()?, args.value()?)];
-    while 0 < args.left() {
-        pairs.push((args.key()?, args.value()?));
+fn parse_key_value_pairs(args: &mut ArgParser<'_>) -> Result<Vec<(Key, Value)>, Failure> {
+    let mut pairs = vec![(args.next_key()?, args.next_value()?)];
+    while 0 < args.remaining() {
+        pairs.push((args.next_key()?, args.next_value()?));
     }
     Ok(pairs)
 }
 
-fn value_of(edit: &Edit<'_>, key: &Key) -> Result<Output, Failure> {
-    let value = edit.string(key)?.map(|stored| stored.value().into_bytes());
-    Ok(value.map_or(Output::Nil, Output::Bytes))
+fn value_reply(edit: &WriteView<'_>, key: &Key) -> Result<CallReply, Failure> {
+    let value = edit.get_string(key)?.map(|stored| stored.value().into_bytes());
+    Ok(value.map_or(CallReply::Nil, CallReply::Bytes))
 }

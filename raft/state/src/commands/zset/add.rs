@@ -2,135 +2,129 @@
 
 use steadfast_codec::types::{Key, Value};
 
-use super::number;
-use crate::commands::args::{Args, SYNTAX_ERROR};
+use super::score_to_reply;
+use crate::commands::args::{ArgParser, SYNTAX_ERROR};
 use crate::commands::cost::Cost;
-use crate::commands::number::float;
-use crate::commands::{Keys, Operation, Run, Write};
-use crate::entry::call::Output;
+use crate::commands::number::parse_float;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteFn};
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::permissions::Category;
+use crate::permissions::AclCategory;
 use crate::values::zset::SortedSet;
 
-pub(crate) const ZADD: Operation = Operation {
+pub(crate) const ZADD: CommandSpec = CommandSpec {
     name: "ZADD",
-    words: "key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]",
+    synopsis: "key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]",
     summary: "Adds members to a sorted set or updates their scores. Returns the number added, or with CH changed.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
+    category: AclCategory::SortedSet,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS.short_reply(),
-    run: Run::Write(add),
+    handler: CommandHandler::Write(parse_zadd),
 };
 
-pub(crate) const ZINCRBY: Operation = Operation {
+pub(crate) const ZINCRBY: CommandSpec = CommandSpec {
     name: "ZINCRBY",
-    words: "key increment member",
+    synopsis: "key increment member",
     summary: "Increments the score of a sorted set member.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
+    category: AclCategory::SortedSet,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS.short_reply(),
-    run: Run::Write(|args| {
-        let (key, by) = (args.key()?, float(args.bytes()?)?);
-        let member = args.value()?;
+    handler: CommandHandler::Write(|args| {
+        let (key, by) = (args.next_key()?, parse_float(args.next_bytes()?)?);
+        let member = args.next_value()?;
         Ok(Box::new(move |edit| {
-            edit.update(&key, |set: &mut SortedSet| {
-                let sum = sum(set.score(member.as_bytes()), by)?;
+            edit.update_collection(&key, |set: &mut SortedSet| {
+                let sum = add_to_score(set.score(member.as_bytes()), by)?;
                 set.set(member.as_bytes(), sum);
-                Ok(number(sum))
+                Ok(score_to_reply(sum))
             })
         }))
     }),
 };
 
-pub(crate) const ZREM: Operation = Operation {
+pub(crate) const ZREM: CommandSpec = CommandSpec {
     name: "ZREM",
-    words: "key member [member ...]",
+    synopsis: "key member [member ...]",
     summary: "Removes members from a sorted set and returns the number removed.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
+    category: AclCategory::SortedSet,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS.short_reply(),
-    run: Run::Write(|args| {
-        let (key, members) = (args.key()?, args.values()?);
+    handler: CommandHandler::Write(|args| {
+        let (key, members) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |edit| {
-            let removed = edit.update(&key, |set: &mut SortedSet| {
+            let removed = edit.update_collection(&key, |set: &mut SortedSet| {
                 Ok(members.iter().filter(|member| set.remove(member.as_bytes())).count())
             });
-            Ok(Output::count(removed?))
+            Ok(CallReply::from_count(removed?))
         }))
     }),
 };
 
-/// What must hold for a member to be added, or its score to be changed.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Only {
-    /// Whether the member must be there.
-    pub(super) exists: Option<bool>,
+pub(super) struct ZaddCondition {
+    pub(super) must_exist: Option<bool>,
     greater: bool,
     less: bool,
 }
 
-impl Only {
+impl ZaddCondition {
     fn allows(self, before: Option<f64>, after: f64) -> bool {
         let is_greater = before.is_none_or(|before| before < after);
         let is_less = before.is_none_or(|before| after < before);
-        self.exists.is_none_or(|exists| exists == before.is_some())
+        self.must_exist.is_none_or(|exists| exists == before.is_some())
             && (!self.greater || is_greater)
             && (!self.less || is_less)
     }
 }
 
-fn add(args: &mut Args<'_>) -> Result<Write, Failure> {
-    let key = args.key()?;
-    if args.left() < 2 {
-        return Err(args.wrong_number());
+fn parse_zadd(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
+    let key = args.next_key()?;
+    if args.remaining() < 2 {
+        return Err(args.arity_error());
     }
-    let (mut only, mut changes_count, mut adds) = (Only::default(), false, false);
+    let (mut only, mut changes_count, mut adds) = (ZaddCondition::default(), false, false);
     let first = loop {
-        args.expect_for_option(1)?;
-        let word = args.value()?;
-        match word.as_bytes().to_ascii_uppercase().as_slice() {
-            b"NX" if only.exists == Some(true) => return Err(XX_AND_NX.into()),
-            b"XX" if only.exists == Some(false) => return Err(XX_AND_NX.into()),
-            b"NX" => only.exists = Some(false),
-            b"XX" => only.exists = Some(true),
+        args.expect_option_args(1)?;
+        let arg = args.next_value()?;
+        match arg.as_bytes().to_ascii_uppercase().as_slice() {
+            b"NX" if only.must_exist == Some(true) => return Err(XX_AND_NX.into()),
+            b"XX" if only.must_exist == Some(false) => return Err(XX_AND_NX.into()),
+            b"NX" => only.must_exist = Some(false),
+            b"XX" => only.must_exist = Some(true),
             b"GT" => only.greater = true,
             b"LT" => only.less = true,
             b"CH" => changes_count = true,
             b"INCR" => adds = true,
-            _ => break word,
+            _ => break arg,
         }
     };
-    if args.left().is_multiple_of(2) {
+    if args.remaining().is_multiple_of(2) {
         return Err(SYNTAX_ERROR);
     }
-    if only.greater && only.less || only.exists == Some(false) && (only.greater || only.less) {
+    if only.greater && only.less || only.must_exist == Some(false) && (only.greater || only.less) {
         return Err("GT, LT, and/or NX options at the same time are not compatible".into());
     }
-    if adds && 1 < args.left() {
+    if adds && 1 < args.remaining() {
         return Err("INCR option supports a single increment-element pair".into());
     }
-    let mut members = vec![(float(first.as_bytes())?, args.value()?)];
-    while 0 < args.left() {
-        members.push((float(args.bytes()?)?, args.value()?));
+    let mut members = vec![(parse_float(first.as_bytes())?, args.next_value()?)];
+    while 0 < args.remaining() {
+        members.push((parse_float(args.next_bytes()?)?, args.next_value()?));
     }
     if !adds {
-        return Ok(write(key, members, only, changes_count));
+        return Ok(set_scores(key, members, only, changes_count));
     }
     Ok(Box::new(move |edit| {
         let (by, member) = &members[0];
-        edit.by("ZINCRBY").update(&key, |set: &mut SortedSet| add_to(set, *by, member, only))
+        edit.set_event_name("ZINCRBY")
+            .update_collection(&key, |set: &mut SortedSet| increment_member(set, *by, member, only))
     }))
 }
 
 /// Gives members their scores, and counts those that are new or, if `changes_count`, those that changed.
-pub(super) fn write(
-    key: Key,
-    members: Vec<(f64, Value)>,
-    only: Only,
-    changes_count: bool,
-) -> Write {
+pub(super) fn set_scores(key: Key, members: Vec<(f64, Value)>, only: ZaddCondition, changes_count: bool) -> WriteFn {
     Box::new(move |edit| {
-        edit.update(&key, |set: &mut SortedSet| {
+        edit.update_collection(&key, |set: &mut SortedSet| {
             let (mut added, mut changed) = (0, 0);
             for (score, member) in &members {
                 let before = set.score(member.as_bytes());
@@ -140,24 +134,24 @@ pub(super) fn write(
                     changed += 1;
                 }
             }
-            Ok(Output::count(if changes_count { changed } else { added }))
+            Ok(CallReply::from_count(if changes_count { changed } else { added }))
         })
     })
 }
 
 const XX_AND_NX: &str = "XX and NX options at the same time are not compatible";
 
-fn add_to(set: &mut SortedSet, by: f64, member: &Value, only: Only) -> Result<Output, Failure> {
+fn increment_member(set: &mut SortedSet, by: f64, member: &Value, only: ZaddCondition) -> Result<CallReply, Failure> {
     let before = set.score(member.as_bytes());
-    let sum = sum(before, by)?;
+    let sum = add_to_score(before, by)?;
     if !only.allows(before, sum) {
-        return Ok(Output::Nil);
+        return Ok(CallReply::Nil);
     }
     set.set(member.as_bytes(), sum);
-    Ok(number(sum))
+    Ok(score_to_reply(sum))
 }
 
-fn sum(before: Option<f64>, by: f64) -> Result<f64, Failure> {
+fn add_to_score(before: Option<f64>, by: f64) -> Result<f64, Failure> {
     let sum = before.unwrap_or(0.0) + by;
     if sum.is_nan() { Err("resulting score is not a number (NaN)".into()) } else { Ok(sum) }
 }

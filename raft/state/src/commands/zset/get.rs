@@ -1,110 +1,114 @@
 //! Reading sorted sets, member by member.
 
-use super::number;
-use crate::commands::args::Args;
+use super::score_to_reply;
+use crate::commands::args::ArgParser;
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Read, Run, scan};
-use crate::entry::call::Output;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadFn, scan};
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::permissions::Category;
-use crate::values::map::Pair;
-use crate::values::zset::{SortedSet, score_of};
+use crate::permissions::AclCategory;
+use crate::values::map::FieldPair;
+use crate::values::zset::{SortedSet, decode_score};
 
-pub(crate) const ZSCORE: Operation = Operation {
+pub(crate) const ZSCORE: CommandSpec = CommandSpec {
     name: "ZSCORE",
-    words: "key member",
+    synopsis: "key member",
     summary: "Returns the score of a sorted set member.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
+    category: AclCategory::SortedSet,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS.short_reply(),
-    run: Run::Read(|args| {
-        let (key, member) = (args.key()?, args.value()?);
+    handler: CommandHandler::Read(|args| {
+        let (key, member) = (args.next_key()?, args.next_value()?);
         Ok(Box::new(move |view| {
-            let set = view.find::<SortedSet>(&key)?;
+            let set = view.get_typed::<SortedSet>(&key)?;
             let score = set.and_then(|set| set.score(member.as_bytes()));
-            Ok(score.map_or(Output::Nil, number))
+            Ok(score.map_or(CallReply::Nil, score_to_reply))
         }))
     }),
 };
 
-pub(crate) const ZMSCORE: Operation = Operation {
+pub(crate) const ZMSCORE: CommandSpec = CommandSpec {
     name: "ZMSCORE",
-    words: "key member [member ...]",
+    synopsis: "key member [member ...]",
     summary: "Returns the scores of multiple sorted set members.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
+    category: AclCategory::SortedSet,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(|args| {
-        let (key, members) = (args.key()?, args.values()?);
+    handler: CommandHandler::Read(|args| {
+        let (key, members) = (args.next_key()?, args.remaining_values()?);
         Ok(Box::new(move |view| {
-            let set = view.find::<SortedSet>(&key)?;
+            let set = view.get_typed::<SortedSet>(&key)?;
             let score = |member: &[u8]| set.and_then(|set| set.score(member));
-            let scores = members.iter().map(|it| score(it.as_bytes()).map_or(Output::Nil, number));
-            Ok(Output::List(scores.collect()))
+            let scores = members.iter().map(|it| score(it.as_bytes()).map_or(CallReply::Nil, score_to_reply));
+            Ok(CallReply::List(scores.collect()))
         }))
     }),
 };
 
-pub(crate) const ZCARD: Operation = Operation {
+pub(crate) const ZCARD: CommandSpec = CommandSpec {
     name: "ZCARD",
-    words: "key",
+    synopsis: "key",
     summary: "Returns the number of members in a sorted set.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
+    category: AclCategory::SortedSet,
+    keys: KeySpec::FIRST,
     cost: Cost::ARGUMENTS.short_reply(),
-    run: Run::Read(|args| {
-        let key = args.key()?;
+    handler: CommandHandler::Read(|args| {
+        let key = args.next_key()?;
         Ok(Box::new(move |view| {
-            Ok(Output::count(view.find::<SortedSet>(&key)?.map_or(0, SortedSet::len)))
+            Ok(CallReply::from_count(view.get_typed::<SortedSet>(&key)?.map_or(0, SortedSet::len)))
         }))
     }),
 };
 
-pub(crate) const ZRANK: Operation = Operation {
+pub(crate) const ZRANK: CommandSpec = CommandSpec {
     name: "ZRANK",
     summary: "Returns a member's rank by ascending score.",
     cost: Cost::KEYS,
-    run: Run::Read(|args| rank(args, |_set, rank| rank)),
+    handler: CommandHandler::Read(|args| parse_zrank(args, |_set, rank| rank)),
     ..ZSCORE
 };
 
-pub(crate) const ZREVRANK: Operation = Operation {
+pub(crate) const ZREVRANK: CommandSpec = CommandSpec {
     name: "ZREVRANK",
     summary: "Returns a member's rank by descending score.",
     cost: Cost::KEYS,
-    run: Run::Read(|args| rank(args, |set, rank| set.len() - 1 - rank)),
+    handler: CommandHandler::Read(|args| parse_zrank(args, |set, rank| set.len() - 1 - rank)),
     ..ZSCORE
 };
 
-pub(crate) const ZRANDMEMBER: Operation = Operation {
+pub(crate) const ZRANDMEMBER: CommandSpec = CommandSpec {
     name: "ZRANDMEMBER",
-    words: "key [count [WITHSCORES]]",
+    synopsis: "key [count [WITHSCORES]]",
     summary: "Returns random members of a sorted set. A negative count allows duplicates.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
+    category: AclCategory::SortedSet,
+    keys: KeySpec::FIRST,
     cost: Cost::UNBOUNDED,
-    run: Run::Read(|args| scan::random(args, "WITHSCORES", SortedSet::names, score)),
+    handler: CommandHandler::Read(|args| {
+        scan::parse_random_member(args, "WITHSCORES", SortedSet::find_members, score_reply)
+    }),
 };
 
-pub(crate) const ZSCAN: Operation = Operation {
+pub(crate) const ZSCAN: CommandSpec = CommandSpec {
     name: "ZSCAN",
-    words: scan::WORDS,
+    synopsis: scan::SCAN_SYNOPSIS,
     summary: "Iterates over a sorted set. The cursor starts and ends at 0.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
+    category: AclCategory::SortedSet,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(|args| scan::scan(args, SortedSet::names, |pair| Some(score(pair)))),
+    handler: CommandHandler::Read(|args| {
+        scan::parse_collection_scan(args, SortedSet::find_members, |pair| Some(score_reply(pair)))
+    }),
 };
 
-fn score(pair: Pair<'_>) -> Output {
-    number(score_of(pair.value.bytes()))
+fn score_reply(pair: FieldPair<'_>) -> CallReply {
+    score_to_reply(decode_score(pair.value.bytes()))
 }
 
-fn rank(args: &mut Args<'_>, shown: fn(&SortedSet, usize) -> usize) -> Result<Read, Failure> {
-    let (key, member) = (args.key()?, args.value()?);
+fn parse_zrank(args: &mut ArgParser<'_>, shown: fn(&SortedSet, usize) -> usize) -> Result<ReadFn, Failure> {
+    let (key, member) = (args.next_key()?, args.next_value()?);
     Ok(Box::new(move |view| {
-        let set = view.find::<SortedSet>(&key)?;
+        let set = view.get_typed::<SortedSet>(&key)?;
         let rank = set.and_then(|set| Some(shown(set, set.rank(member.as_bytes())?)));
-        Ok(rank.map_or(Output::Nil, Output::count))
+        Ok(rank.map_or(CallReply::Nil, CallReply::from_count))
     }))
 }

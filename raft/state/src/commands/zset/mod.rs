@@ -2,13 +2,13 @@
 
 use steadfast_codec::types::Key;
 
-use super::number::shown;
-use super::scan::Names;
+use super::number::format_float;
+use super::scan::MemberSource;
 use crate::context::ReplyBudget;
-use crate::entry::call::Output;
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::View;
-use crate::values::zset::{Scored, SortedSet};
+use crate::keyspace::ReadView;
+use crate::values::zset::{ScoredMember, SortedSet};
 
 pub mod add;
 pub mod bound;
@@ -18,46 +18,40 @@ pub mod get;
 pub mod pop;
 pub mod range;
 
-/// The hint in errors for sorted-set replies that are too large.
-const INSTEAD: &str = "ask for fewer members at once";
+const TOO_LARGE_HINT: &str = "ask for fewer members at once";
 
-/// Returns a score as a reply.
-fn number(score: f64) -> Output {
-    Output::Number(shown(score))
+fn score_to_reply(score: f64) -> CallReply {
+    CallReply::Number(format_float(score))
 }
 
-/// Returns members as a reply, with or without scores.
-fn list<'a>(
-    members: impl Iterator<Item = Scored<'a>>,
+fn members_reply<'a>(
+    members: impl Iterator<Item = ScoredMember<'a>>,
     with_scores: bool,
     mut room: ReplyBudget,
-) -> Result<Output, Failure> {
+) -> Result<CallReply, Failure> {
     if with_scores {
         let pairs = members.map(|it| {
-            let name = room.take(it.name(), INSTEAD)?;
-            Ok((name, room.take(it.number(), INSTEAD)?))
+            let name = room.charge_reply(it.member_reply(), TOO_LARGE_HINT)?;
+            Ok((name, room.charge_reply(it.score_reply(), TOO_LARGE_HINT)?))
         });
-        return Ok(Output::Pairs(pairs.collect::<Result<_, Failure>>()?));
+        return Ok(CallReply::Pairs(pairs.collect::<Result<_, Failure>>()?));
     }
-    let names = members.map(|it| room.take(it.name(), INSTEAD));
-    Ok(Output::List(names.collect::<Result<_, _>>()?))
+    let names = members.map(|it| room.charge_reply(it.member_reply(), TOO_LARGE_HINT));
+    Ok(CallReply::List(names.collect::<Result<_, _>>()?))
 }
 
 impl SortedSet {
-    /// Finds the members of the sorted set under a key.
-    fn names<'a>(view: &'a View<'_>, key: &Key) -> Result<Option<Names<'a>>, Failure> {
-        Ok(view.find::<Self>(key)?.map(|set| Names::Members(&set.scores)))
+    fn find_members<'a>(view: &'a ReadView<'_>, key: &Key) -> Result<Option<MemberSource<'a>>, Failure> {
+        Ok(view.get_typed::<Self>(key)?.map(|set| MemberSource::Members(&set.scores)))
     }
 }
 
-impl Scored<'_> {
-    /// Returns the member as a reply.
-    fn name(self) -> Output {
-        Output::Bytes(self.member.to_bytes())
+impl ScoredMember<'_> {
+    fn member_reply(self) -> CallReply {
+        CallReply::Bytes(self.member.to_bytes())
     }
 
-    /// Returns the score as a reply.
-    fn number(self) -> Output {
-        number(self.score)
+    fn score_reply(self) -> CallReply {
+        score_to_reply(self.score)
     }
 }

@@ -4,146 +4,146 @@ use std::ops::Range;
 
 use steadfast_codec::types::Key;
 
-use super::list;
-use crate::commands::args::{Args, SYNTAX_ERROR, wait_timeout};
+use super::members_reply;
+use crate::commands::args::{ArgParser, SYNTAX_ERROR, parse_block_timeout};
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run, Write};
-use crate::entry::call::Output;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteFn};
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::Edit;
-use crate::permissions::Category;
+use crate::keyspace::WriteView;
+use crate::permissions::AclCategory;
 use crate::values::zset::SortedSet;
 
-pub(crate) const ZPOPMIN: Operation = Operation {
+pub(crate) const ZPOPMIN: CommandSpec = CommandSpec {
     name: "ZPOPMIN",
-    words: "key [count]",
+    synopsis: "key [count]",
     summary: "Removes and returns the lowest-scoring members of a sorted set, with their scores.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
+    category: AclCategory::SortedSet,
+    keys: KeySpec::FIRST,
     cost: Cost::POP,
-    run: Run::Write(|args| pop(args, End::Min)),
+    handler: CommandHandler::Write(|args| parse_zpop(args, ZsetEnd::Min)),
 };
 
-pub(crate) const ZPOPMAX: Operation = Operation {
+pub(crate) const ZPOPMAX: CommandSpec = CommandSpec {
     name: "ZPOPMAX",
     summary: "Removes and returns the highest-scoring members of a sorted set, with their scores.",
-    run: Run::Write(|args| pop(args, End::Max)),
+    handler: CommandHandler::Write(|args| parse_zpop(args, ZsetEnd::Max)),
     ..ZPOPMIN
 };
 
-pub(crate) const ZMPOP: Operation = Operation {
+pub(crate) const ZMPOP: CommandSpec = CommandSpec {
     name: "ZMPOP",
-    words: "numkeys key [key ...] MIN|MAX [COUNT count]",
+    synopsis: "numkeys key [key ...] MIN|MAX [COUNT count]",
     summary: "Pops members from the first non-empty sorted set, and returns its key, the members and their scores.",
-    category: Category::SortedSet,
-    keys: Keys::COUNTED,
+    category: AclCategory::SortedSet,
+    keys: KeySpec::COUNTED,
     cost: Cost::KEYS,
-    run: Run::Write(pop_several),
+    handler: CommandHandler::Write(parse_zmpop),
 };
 
-pub(crate) const BZPOPMIN: Operation = Operation {
+pub(crate) const BZPOPMIN: CommandSpec = CommandSpec {
     name: "BZPOPMIN",
-    words: "key [key ...] timeout",
+    synopsis: "key [key ...] timeout",
     summary: "Like BZPOPMAX, for the lowest score.",
-    category: Category::SortedSet,
-    keys: Keys::ALL_BUT_LAST,
+    category: AclCategory::SortedSet,
+    keys: KeySpec::ALL_BUT_LAST,
     cost: Cost::ARGUMENTS,
-    run: Run::Write(|args| pop_one(args, End::Min)),
+    handler: CommandHandler::Write(|args| parse_blocking_zpop(args, ZsetEnd::Min)),
 };
 
-pub(crate) const BZPOPMAX: Operation = Operation {
+pub(crate) const BZPOPMAX: CommandSpec = CommandSpec {
     name: "BZPOPMAX",
     summary: "Pops the highest-scoring member of the first non-empty sorted set, and returns the key, member and score. Blocks like BLPOP.",
-    run: Run::Write(|args| pop_one(args, End::Max)),
+    handler: CommandHandler::Write(|args| parse_blocking_zpop(args, ZsetEnd::Max)),
     ..BZPOPMIN
 };
 
-pub(crate) const BZMPOP: Operation = Operation {
+pub(crate) const BZMPOP: CommandSpec = CommandSpec {
     name: "BZMPOP",
-    words: "timeout numkeys key [key ...] MIN|MAX [COUNT count]",
+    synopsis: "timeout numkeys key [key ...] MIN|MAX [COUNT count]",
     summary: "Blocking variant of ZMPOP.",
-    category: Category::SortedSet,
-    keys: Keys::COUNTED_BY_SECOND,
+    category: AclCategory::SortedSet,
+    keys: KeySpec::COUNTED_BY_SECOND,
     cost: Cost::KEYS,
-    run: Run::Write(|args| {
-        let timeout = args.bytes()?;
-        let pop = pop_several(args)?;
-        wait_timeout(timeout)?;
+    handler: CommandHandler::Write(|args| {
+        let timeout = args.next_bytes()?;
+        let pop = parse_zmpop(args)?;
+        parse_block_timeout(timeout)?;
         Ok(pop)
     }),
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
+enum ZsetEnd {
     Min,
     Max,
 }
 
-fn pop(args: &mut Args<'_>, end: End) -> Result<Write, Failure> {
-    let key = args.key()?;
+fn parse_zpop(args: &mut ArgParser<'_>, end: ZsetEnd) -> Result<WriteFn, Failure> {
+    let key = args.next_key()?;
     args.expect_at_most(1)?;
-    let count = args.count()?;
+    let count = args.next_optional_count()?;
     Ok(Box::new(move |edit| {
-        if edit.find::<SortedSet>(&key)?.is_none() {
-            return Ok(Output::List(Vec::new()));
+        if edit.get_typed::<SortedSet>(&key)?.is_none() {
+            return Ok(CallReply::List(Vec::new()));
         }
-        let taken = take(edit, &key, end, count.unwrap_or(1))?;
+        let taken = pop_members(edit, &key, end, count.unwrap_or(1))?;
         Ok(match count {
             // Without a count the reply is flat, in both protocol versions.
-            None => Output::List(taken.into_iter().flat_map(<[Output; 2]>::from).collect()),
-            Some(_) => Output::Pairs(taken),
+            None => CallReply::List(taken.into_iter().flat_map(<[CallReply; 2]>::from).collect()),
+            Some(_) => CallReply::Pairs(taken),
         })
     }))
 }
 
-fn pop_several(args: &mut Args<'_>) -> Result<Write, Failure> {
+fn parse_zmpop(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
     let none = "numkeys should be greater than 0";
-    let keys = args.counted_keys(none.into(), none.into(), SYNTAX_ERROR)?;
-    args.expect_behind(&keys)?;
-    let end = match args.option().as_deref() {
-        Some("MIN") => End::Min,
-        Some("MAX") => End::Max,
+    let keys = args.next_counted_keys(none.into(), none.into(), SYNTAX_ERROR)?;
+    args.expect_arg_after_keys(&keys)?;
+    let end = match args.next_option().as_deref() {
+        Some("MIN") => ZsetEnd::Min,
+        Some("MAX") => ZsetEnd::Max,
         _ => return Err(SYNTAX_ERROR),
     };
-    let count = crate::commands::list::pop::count(args)?;
+    let count = crate::commands::list::pop::parse_count(args)?;
     Ok(Box::new(move |edit| {
-        let Some(key) = edit.first::<SortedSet>(&keys)? else { return Ok(Output::Nil) };
-        let pair = |(member, score)| Output::List(vec![member, score]);
-        let members = take(edit, key, end, count)?.into_iter().map(pair).collect();
-        Ok(Output::List(vec![key.into(), Output::List(members)]))
+        let Some(key) = edit.first_existing::<SortedSet>(&keys)? else { return Ok(CallReply::Nil) };
+        let pair = |(member, score)| CallReply::List(vec![member, score]);
+        let members = pop_members(edit, key, end, count)?.into_iter().map(pair).collect();
+        Ok(CallReply::List(vec![key.into(), CallReply::List(members)]))
     }))
 }
 
-fn pop_one(args: &mut Args<'_>, end: End) -> Result<Write, Failure> {
-    let keys = args.awaited_keys()?;
+fn parse_blocking_zpop(args: &mut ArgParser<'_>, end: ZsetEnd) -> Result<WriteFn, Failure> {
+    let keys = args.keys_before_timeout()?;
     Ok(Box::new(move |edit| {
-        let Some(key) = edit.first::<SortedSet>(&keys)? else { return Ok(Output::Nil) };
-        let member = take(edit, key, end, 1)?.into_iter().flat_map(<[Output; 2]>::from);
-        Ok(Output::List([key.into()].into_iter().chain(member).collect()))
+        let Some(key) = edit.first_existing::<SortedSet>(&keys)? else { return Ok(CallReply::Nil) };
+        let member = pop_members(edit, key, end, 1)?.into_iter().flat_map(<[CallReply; 2]>::from);
+        Ok(CallReply::List([key.into()].into_iter().chain(member).collect()))
     }))
 }
 
 /// Pops up to this many members from an end of an existing sorted set, outermost first.
-fn take(
-    edit: &mut Edit<'_>,
+fn pop_members(
+    edit: &mut WriteView<'_>,
     key: &Key,
-    end: End,
+    end: ZsetEnd,
     count: usize,
-) -> Result<Vec<(Output, Output)>, Failure> {
-    let room = edit.room();
-    edit.by(if end == End::Min { "ZPOPMIN" } else { "ZPOPMAX" }).update(
+) -> Result<Vec<(CallReply, CallReply)>, Failure> {
+    let room = edit.reply_budget();
+    edit.set_event_name(if end == ZsetEnd::Min { "ZPOPMIN" } else { "ZPOPMAX" }).update_collection(
         key,
         |set: &mut SortedSet| {
             let count = count.min(set.len());
             let ranks: Range<usize> = match end {
-                End::Min => 0..count,
-                End::Max => set.len() - count..set.len(),
+                ZsetEnd::Min => 0..count,
+                ZsetEnd::Max => set.len() - count..set.len(),
             };
             let mut members: Vec<_> = set.range(ranks.clone()).collect();
-            if end == End::Max {
+            if end == ZsetEnd::Max {
                 members.reverse();
             }
-            let Output::Pairs(members) = list(members.into_iter(), true, room)? else {
+            let CallReply::Pairs(members) = members_reply(members.into_iter(), true, room)? else {
                 unreachable!("members come with their scores")
             };
             set.remove_ranks(ranks);

@@ -2,149 +2,149 @@
 
 use std::ops::Range;
 
-use steadfast_codec::types::Release;
+use steadfast_codec::types::ReleaseVersion;
 
-use super::bound::{self, Bound, Name};
-use super::list;
-use crate::commands::args::{Args, NOT_AN_INTEGER, SYNTAX_ERROR, integer, positions};
+use super::bound::{self, LexBound, RangeBound};
+use super::members_reply;
+use crate::commands::args::{ArgParser, NOT_AN_INTEGER, SYNTAX_ERROR, parse_integer, resolve_index_range};
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Read, Run, Write};
-use crate::entry::call::Output;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadFn, WriteFn};
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::permissions::Category;
-use crate::values::collection::Content;
+use crate::permissions::AclCategory;
+use crate::values::collection::KeyContent;
 use crate::values::zset::SortedSet;
 
-pub(crate) const ZRANGE: Operation = Operation {
+pub(crate) const ZRANGE: CommandSpec = CommandSpec {
     name: "ZRANGE",
-    words: "key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
+    synopsis: "key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
     summary: "Returns sorted set members in a rank, score or lexicographical range.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
+    category: AclCategory::SortedSet,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(|args| read(args, Form::Any)),
+    handler: CommandHandler::Read(|args| parse_zrange(args, ZrangeSyntax::Any)),
 };
 
-pub(crate) const ZRANGESTORE: Operation = Operation {
+pub(crate) const ZRANGESTORE: CommandSpec = CommandSpec {
     name: "ZRANGESTORE",
-    words: "destination source start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count]",
+    synopsis: "destination source start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count]",
     summary: "Stores the result of ZRANGE and returns its size.",
-    category: Category::SortedSet,
-    keys: Keys::TWO,
+    category: AclCategory::SortedSet,
+    keys: KeySpec::TWO,
     cost: Cost::KEYS,
-    run: Run::Copy(|args| {
-        let (destination, source) = (args.key()?, args.key()?);
-        let range = Asked::parse(args, Form::Any)?;
+    handler: CommandHandler::Copy(|args| {
+        let (destination, source) = (args.next_key()?, args.next_key()?);
+        let range = ZrangeArgs::parse(args, ZrangeSyntax::Any)?;
         if range.with_scores {
             return Err(SYNTAX_ERROR);
         }
         Ok(Box::new(move |edit| {
             let mut copy = SortedSet::default();
-            if let Some(set) = edit.find::<SortedSet>(&source)? {
-                let ranks = range.ranks(set);
-                edit.visits().take(ranks.len())?;
+            if let Some(set) = edit.get_typed::<SortedSet>(&source)? {
+                let ranks = range.selected_ranks(set);
+                edit.visit_budget().charge(ranks.len())?;
                 for it in set.range(ranks) {
                     copy.set(it.member.bytes(), it.score);
                 }
             }
             let count = copy.len();
-            edit.put_content(&destination, Content::Collection(copy.into()), None);
-            Ok(Output::count(count))
+            edit.put_content(&destination, KeyContent::Collection(copy.into()), None);
+            Ok(CallReply::from_count(count))
         }))
     }),
 };
 
-pub(crate) const ZREVRANGE: Operation = Operation {
+pub(crate) const ZREVRANGE: CommandSpec = CommandSpec {
     name: "ZREVRANGE",
-    words: "key start stop [WITHSCORES]",
+    synopsis: "key start stop [WITHSCORES]",
     summary: "Returns sorted set members in a rank range, in reverse order.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
+    category: AclCategory::SortedSet,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(|args| read(args, Form::Ranks)),
+    handler: CommandHandler::Read(|args| parse_zrange(args, ZrangeSyntax::Ranks)),
 };
 
-pub(crate) const ZRANGEBYSCORE: Operation = Operation {
+pub(crate) const ZRANGEBYSCORE: CommandSpec = CommandSpec {
     name: "ZRANGEBYSCORE",
-    words: "key min max [WITHSCORES] [LIMIT offset count]",
+    synopsis: "key min max [WITHSCORES] [LIMIT offset count]",
     summary: "Returns sorted set members in a score range; ( excludes a score.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
+    category: AclCategory::SortedSet,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(|args| read(args, Form::Scores { reversed: false })),
+    handler: CommandHandler::Read(|args| parse_zrange(args, ZrangeSyntax::Scores { reversed: false })),
 };
 
-pub(crate) const ZREVRANGEBYSCORE: Operation = Operation {
+pub(crate) const ZREVRANGEBYSCORE: CommandSpec = CommandSpec {
     name: "ZREVRANGEBYSCORE",
-    words: "key max min [WITHSCORES] [LIMIT offset count]",
+    synopsis: "key max min [WITHSCORES] [LIMIT offset count]",
     summary: "Like ZRANGEBYSCORE, in reverse order.",
-    run: Run::Read(|args| read(args, Form::Scores { reversed: true })),
+    handler: CommandHandler::Read(|args| parse_zrange(args, ZrangeSyntax::Scores { reversed: true })),
     ..ZRANGEBYSCORE
 };
 
-pub(crate) const ZRANGEBYLEX: Operation = Operation {
+pub(crate) const ZRANGEBYLEX: CommandSpec = CommandSpec {
     name: "ZRANGEBYLEX",
-    words: "key min max [LIMIT offset count]",
+    synopsis: "key min max [LIMIT offset count]",
     summary: "Returns equal-score members in a lexicographical range. - and + are unbounded, [a is inclusive and (a exclusive.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
+    category: AclCategory::SortedSet,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(|args| read(args, Form::Names { reversed: false })),
+    handler: CommandHandler::Read(|args| parse_zrange(args, ZrangeSyntax::Lex { reversed: false })),
 };
 
-pub(crate) const ZREVRANGEBYLEX: Operation = Operation {
+pub(crate) const ZREVRANGEBYLEX: CommandSpec = CommandSpec {
     name: "ZREVRANGEBYLEX",
-    words: "key max min [LIMIT offset count]",
+    synopsis: "key max min [LIMIT offset count]",
     summary: "Like ZRANGEBYLEX, in reverse order.",
-    run: Run::Read(|args| read(args, Form::Names { reversed: true })),
+    handler: CommandHandler::Read(|args| parse_zrange(args, ZrangeSyntax::Lex { reversed: true })),
     ..ZRANGEBYLEX
 };
 
-pub(crate) const ZCOUNT: Operation = Operation {
+pub(crate) const ZCOUNT: CommandSpec = CommandSpec {
     name: "ZCOUNT",
-    words: "key min max",
+    synopsis: "key min max",
     summary: "Counts the sorted set members in a score range.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
+    category: AclCategory::SortedSet,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS,
-    run: Run::Read(|args| count(args, Form::Scores { reversed: false })),
+    handler: CommandHandler::Read(|args| parse_zcount(args, ZrangeSyntax::Scores { reversed: false })),
 };
 
-pub(crate) const ZLEXCOUNT: Operation = Operation {
+pub(crate) const ZLEXCOUNT: CommandSpec = CommandSpec {
     name: "ZLEXCOUNT",
     summary: "Counts the members in a lexicographical range.",
-    run: Run::Read(|args| count(args, Form::Names { reversed: false })),
+    handler: CommandHandler::Read(|args| parse_zcount(args, ZrangeSyntax::Lex { reversed: false })),
     ..ZCOUNT
 };
 
-pub(crate) const ZREMRANGEBYRANK: Operation = Operation {
+pub(crate) const ZREMRANGEBYRANK: CommandSpec = CommandSpec {
     name: "ZREMRANGEBYRANK",
-    words: "key start stop",
+    synopsis: "key start stop",
     summary: "Removes the members in a rank range and returns the number removed.",
-    category: Category::SortedSet,
-    keys: Keys::FIRST,
+    category: AclCategory::SortedSet,
+    keys: KeySpec::FIRST,
     cost: Cost::KEYS.short_reply(),
-    run: Run::Write(|args| remove(args, Form::Any)),
+    handler: CommandHandler::Write(|args| parse_zremrange(args, ZrangeSyntax::Any)),
 };
 
-pub(crate) const ZREMRANGEBYSCORE: Operation = Operation {
+pub(crate) const ZREMRANGEBYSCORE: CommandSpec = CommandSpec {
     name: "ZREMRANGEBYSCORE",
     summary: "Removes the members in a score range and returns the number removed.",
     cost: Cost::KEYS.short_reply(),
-    run: Run::Write(|args| remove(args, Form::Scores { reversed: false })),
+    handler: CommandHandler::Write(|args| parse_zremrange(args, ZrangeSyntax::Scores { reversed: false })),
     ..ZCOUNT
 };
 
-pub(crate) const ZREMRANGEBYLEX: Operation = Operation {
+pub(crate) const ZREMRANGEBYLEX: CommandSpec = CommandSpec {
     name: "ZREMRANGEBYLEX",
     summary: "Removes the members in a lexicographical range and returns the number removed.",
-    run: Run::Write(|args| remove(args, Form::Names { reversed: false })),
+    handler: CommandHandler::Write(|args| parse_zremrange(args, ZrangeSyntax::Lex { reversed: false })),
     ..ZCOUNT
 };
 
 /// How a command names a range.
 #[derive(Clone, Copy, Debug)]
-enum Form {
+enum ZrangeSyntax {
     /// By ranks, unless its options say otherwise.
     Any,
     /// By ranks in reverse.
@@ -152,84 +152,82 @@ enum Form {
     Scores {
         reversed: bool,
     },
-    Names {
+    Lex {
         reversed: bool,
     },
 }
 
 /// The bounds of a range, lower first except for ranks.
 #[derive(Debug)]
-enum Ends {
+enum ZrangeBounds {
     Ranks(i64, i64),
-    Scores(Bound<f64>, Bound<f64>),
-    Names(Name, Name),
+    Scores(RangeBound<f64>, RangeBound<f64>),
+    Lex(LexBound, LexBound),
 }
 
 #[derive(Debug)]
-struct Asked {
-    ends: Ends,
+struct ZrangeArgs {
+    bounds: ZrangeBounds,
     reversed: bool,
     /// Offset and count.
     limit: Option<(i64, i64)>,
     with_scores: bool,
 }
 
-impl Asked {
-    /// Takes a range without options.
-    fn plain(args: &mut Args<'_>, form: Form) -> Result<Self, Failure> {
-        if args.left() == 2 { Self::parse(args, form) } else { Err(args.wrong_number()) }
+impl ZrangeArgs {
+    fn parse_without_options(args: &mut ArgParser<'_>, form: ZrangeSyntax) -> Result<Self, Failure> {
+        if args.remaining() == 2 { Self::parse(args, form) } else { Err(args.arity_error()) }
     }
 
-    fn parse(args: &mut Args<'_>, mut form: Form) -> Result<Self, Failure> {
-        let (first, second) = (args.bytes()?, args.bytes()?);
-        let is_any = matches!(form, Form::Any);
+    fn parse(args: &mut ArgParser<'_>, mut form: ZrangeSyntax) -> Result<Self, Failure> {
+        let (first, second) = (args.next_bytes()?, args.next_bytes()?);
+        let is_any = matches!(form, ZrangeSyntax::Any);
         let (mut limit, mut with_scores, mut reversed) = (None, false, false);
-        while let Some(option) = args.option() {
+        while let Some(option) = args.next_option() {
             match option.as_str() {
                 "WITHSCORES" => with_scores = true,
-                "LIMIT" if 1 < args.left() => limit = Some((args.integer()?, args.integer()?)),
+                "LIMIT" if 1 < args.remaining() => limit = Some((args.next_integer()?, args.next_integer()?)),
                 "REV" if is_any => reversed = true,
-                "BYSCORE" if is_any => form = Form::Scores { reversed },
-                "BYLEX" if is_any => form = Form::Names { reversed },
+                "BYSCORE" if is_any => form = ZrangeSyntax::Scores { reversed },
+                "BYLEX" if is_any => form = ZrangeSyntax::Lex { reversed },
                 _ => return Err(SYNTAX_ERROR),
             }
         }
         let reversed = reversed
             || matches!(
                 form,
-                Form::Ranks | Form::Scores { reversed: true } | Form::Names { reversed: true }
+                ZrangeSyntax::Ranks | ZrangeSyntax::Scores { reversed: true } | ZrangeSyntax::Lex { reversed: true }
             );
-        if limit.is_some() && matches!(form, Form::Any | Form::Ranks) {
-            return Err(Failure::invalid(
+        if limit.is_some() && matches!(form, ZrangeSyntax::Any | ZrangeSyntax::Ranks) {
+            return Err(Failure::invalid_argument(
                 "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
             ));
         }
-        if with_scores && matches!(form, Form::Names { .. }) {
-            return Err(Failure::invalid(
-                "syntax error, WITHSCORES not supported in combination with BYLEX",
-            ));
+        if with_scores && matches!(form, ZrangeSyntax::Lex { .. }) {
+            return Err(Failure::invalid_argument("syntax error, WITHSCORES not supported in combination with BYLEX"));
         }
         let (min, max) = if reversed { (second, first) } else { (first, second) };
-        let ends = match form {
-            Form::Any | Form::Ranks => {
-                let rank = |word| integer(word).ok_or(NOT_AN_INTEGER);
-                Ends::Ranks(rank(first)?, rank(second)?)
+        let bounds = match form {
+            ZrangeSyntax::Any | ZrangeSyntax::Ranks => {
+                let rank = |arg| parse_integer(arg).ok_or(NOT_AN_INTEGER);
+                ZrangeBounds::Ranks(rank(first)?, rank(second)?)
             }
-            Form::Scores { .. } => Ends::Scores(bound::score(min)?, bound::score(max)?),
-            Form::Names { .. } => Ends::Names(bound::name(min)?, bound::name(max)?),
+            ZrangeSyntax::Scores { .. } => {
+                ZrangeBounds::Scores(bound::parse_score_bound(min)?, bound::parse_score_bound(max)?)
+            }
+            ZrangeSyntax::Lex { .. } => ZrangeBounds::Lex(bound::parse_lex_bound(min)?, bound::parse_lex_bound(max)?),
         };
-        Ok(Self { ends, reversed, limit, with_scores })
+        Ok(Self { bounds, reversed, limit, with_scores })
     }
 
-    /// Returns the ranks of the members that are asked for.
-    fn ranks(&self, set: &SortedSet) -> Range<usize> {
-        let Range { start, end } = match &self.ends {
-            Ends::Ranks(first, last) => {
-                let Range { start, end } = positions(*first, *last, set.len());
+    fn selected_ranks(&self, set: &SortedSet) -> Range<usize> {
+        let Range { start, end } = match &self.bounds {
+            ZrangeBounds::Ranks(first, last) => {
+                let Range { start, end } = resolve_index_range(*first, *last, set.len());
                 if self.reversed { set.len() - end..set.len() - start } else { start..end }
             }
-            Ends::Scores(min, max) => set.within_scores(min, max),
-            Ends::Names(min, max) => set.within_names(min, max),
+            ZrangeBounds::Scores(min, max) => set.ranks_by_score(min, max),
+            ZrangeBounds::Lex(min, max) => set.ranks_by_lex(min, max),
         };
         let Some((passed_over, count)) = self.limit else { return start..end };
         // Negative means unlimited.
@@ -244,48 +242,48 @@ impl Asked {
     }
 }
 
-fn read(args: &mut Args<'_>, form: Form) -> Result<Read, Failure> {
-    let key = args.key()?;
-    let asked = Asked::parse(args, form)?;
+fn parse_zrange(args: &mut ArgParser<'_>, form: ZrangeSyntax) -> Result<ReadFn, Failure> {
+    let key = args.next_key()?;
+    let asked = ZrangeArgs::parse(args, form)?;
     Ok(Box::new(move |view| {
-        let set = view.find::<SortedSet>(&key)?;
-        let members = set.into_iter().flat_map(|set| set.range(asked.ranks(set)));
+        let set = view.get_typed::<SortedSet>(&key)?;
+        let members = set.into_iter().flat_map(|set| set.range(asked.selected_ranks(set)));
         if !asked.reversed {
-            return list(members, asked.with_scores, view.room());
+            return members_reply(members, asked.with_scores, view.reply_budget());
         }
-        let mut output = list(members, asked.with_scores, view.room())?;
-        if let Output::Pairs(pairs) = &mut output {
+        let mut output = members_reply(members, asked.with_scores, view.reply_budget())?;
+        if let CallReply::Pairs(pairs) = &mut output {
             pairs.reverse();
-        } else if let Output::List(members) = &mut output {
+        } else if let CallReply::List(members) = &mut output {
             members.reverse();
         }
         Ok(output)
     }))
 }
 
-fn count(args: &mut Args<'_>, form: Form) -> Result<Read, Failure> {
-    let key = args.key()?;
-    let asked = Asked::plain(args, form)?;
+fn parse_zcount(args: &mut ArgParser<'_>, form: ZrangeSyntax) -> Result<ReadFn, Failure> {
+    let key = args.next_key()?;
+    let asked = ZrangeArgs::parse_without_options(args, form)?;
     Ok(Box::new(move |view| {
-        let set = view.find::<SortedSet>(&key)?;
-        Ok(Output::count(set.map_or(0, |set| asked.ranks(set).len())))
+        let set = view.get_typed::<SortedSet>(&key)?;
+        Ok(CallReply::from_count(set.map_or(0, |set| asked.selected_ranks(set).len())))
     }))
 }
 
-fn remove(args: &mut Args<'_>, form: Form) -> Result<Write, Failure> {
-    let key = args.key()?;
-    let asked = Asked::plain(args, form)?;
+fn parse_zremrange(args: &mut ArgParser<'_>, form: ZrangeSyntax) -> Result<WriteFn, Failure> {
+    let key = args.next_key()?;
+    let asked = ZrangeArgs::parse_without_options(args, form)?;
     Ok(Box::new(move |edit| {
-        let (mut visits, is_limited) = (edit.visits(), edit.release() < Release::V0_3);
-        let removed = edit.update(&key, |set: &mut SortedSet| {
-            let ranks = asked.ranks(set);
+        let (mut visits, is_limited) = (edit.visit_budget(), edit.release() < ReleaseVersion::V0_3);
+        let removed = edit.update_collection(&key, |set: &mut SortedSet| {
+            let ranks = asked.selected_ranks(set);
             if is_limited {
-                visits.take(ranks.len())?;
+                visits.charge(ranks.len())?;
             }
             let count = ranks.len();
             set.remove_ranks(ranks);
             Ok(count)
         });
-        Ok(Output::count(removed?))
+        Ok(CallReply::from_count(removed?))
     }))
 }

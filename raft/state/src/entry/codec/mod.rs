@@ -4,7 +4,7 @@
 //!   entry   version u8 | stamp u64 | expired_max u32 | eviction | commands u16 | command ...
 //! ```
 //!
-//! Version 1 has no eviction, version 2 has one ([`super::eviction`]), and in version 3 it includes
+//! Version 1 has no eviction, version 2 has one ([`super::get_or_set_eviction`]), and in version 3 it includes
 //! reads of namespaces. Most commands are requests: [`request`] has their forms, and [`result`] those of their results.
 //!
 //! # Invariants
@@ -12,23 +12,24 @@
 //! 1. Every value has one encoding: what decodes, encodes to the same bytes. Only a batch's `since`
 //!    for a key that it does not watch, which no node writes, is dropped.
 //! 2. A replica that cannot decode an entry stops. It never skips it: its peers may understand the
-//!    entry, and their states would diverge (D4).
+//!    entry, and their states would diverge (decision 2).
 
 use bytes::{Bytes, BytesMut};
 use steadfast_codec::types::NodeId;
 use steadfast_codec::{
-    Checked, Decode, DecodeError, Encode, Format, List, NODES, SLOTS, Sink, Source, layout, limits,
+    ByteSink, ByteSource, CheckedListFormat, Decode, DecodeError, Encode, FieldFormat, ListFormat, NODES, SLOTS,
+    layout, limits,
 };
 
-use super::eviction::Eviction;
-use super::membership::{Addresses, Decision, MembershipChange, Request};
-use super::meta::{Bootstrap, MetaCommand, Phase, ShardRecord};
-use super::{Command, Entry};
+use super::eviction::EvictionDirective;
+use super::membership::{MapDecision, MembershipRequest, NodeAddresses, PendingMembershipChange};
+use super::meta::{GroupPhase, InitialClusterMap, MetaCommand, ShardRecord};
+use super::{CommandEntry, LogCommand};
 
 mod request;
 mod result;
 
-pub use self::result::{get_result, put_result};
+pub use self::result::{decode_write_result, encode_write_result};
 
 /// The version of entries without an eviction.
 const ENTRY_VERSION: u8 = 1;
@@ -40,15 +41,11 @@ const ENTRY_VERSION_NAMESPACES: u8 = 3;
 /// Bytes of an entry besides its eviction and its commands.
 pub const ENTRY_HEADER_BYTES: usize = 1 + 8 + 4 + 2;
 
-const COMMANDS: List = List::U16(limits::ENTRY_COMMANDS_MAX, "number of commands");
+const COMMANDS: ListFormat = ListFormat::U16(limits::ENTRY_COMMANDS_MAX, "number of commands");
 const _: () = assert!(limits::ENTRY_COMMANDS_MAX <= u16::MAX as usize);
 
-/// Returns the bytes of `entry`.
-///
-/// # Panics
-///
-/// If the entry exceeds a bound: callers size entries with [`command_bytes`].
-pub fn encode(entry: &Entry) -> Bytes {
+/// Returns the bytes of `entry`. Panics if it exceeds a limit: callers size entries with [`command_bytes`].
+pub fn encode_entry(entry: &CommandEntry) -> Bytes {
     let bytes = entry.encoded_len();
     assert!(bytes <= limits::ENTRY_BYTES_MAX, "an entry of {bytes} bytes");
     assert!(entry.commands.len() <= limits::ENTRY_COMMANDS_MAX, "too many commands in an entry");
@@ -58,20 +55,19 @@ pub fn encode(entry: &Entry) -> Bytes {
 }
 
 /// Returns the entry that `bytes` hold. Its keys and values are slices of `bytes`.
-pub fn decode(bytes: &Bytes) -> Result<Entry, DecodeError> {
+pub fn decode_entry(bytes: &Bytes) -> Result<CommandEntry, DecodeError> {
     if limits::ENTRY_BYTES_MAX < bytes.len() {
         return Err(DecodeError::OutOfBounds { what: "entry" });
     }
-    Entry::from_bytes(bytes.clone())
+    CommandEntry::from_bytes(bytes.clone())
 }
 
-/// Returns how many bytes a command takes in an entry.
-pub fn command_bytes(command: &Command) -> usize {
+pub fn command_bytes(command: &LogCommand) -> usize {
     command.encoded_len()
 }
 
-impl Encode for Entry {
-    fn put(&self, out: &mut impl Sink) {
+impl Encode for CommandEntry {
+    fn put(&self, out: &mut impl ByteSink) {
         let version = match &self.eviction {
             None => ENTRY_VERSION,
             Some(eviction) if eviction.namespace_reads.is_empty() => ENTRY_VERSION_EVICTING,
@@ -85,8 +81,8 @@ impl Encode for Entry {
     }
 }
 
-impl Decode for Entry {
-    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+impl Decode for CommandEntry {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         let (found, known) = (input.read()?, ENTRY_VERSION_NAMESPACES);
         if !(ENTRY_VERSION..=known).contains(&found) {
             return Err(DecodeError::UnknownVersion { what: "an entry", found, known });
@@ -94,7 +90,7 @@ impl Decode for Entry {
         let (stamp, expired_max) = input.read()?;
         let eviction = match found {
             ENTRY_VERSION => None,
-            _ => Some(Eviction::get(input, found == ENTRY_VERSION_NAMESPACES)?),
+            _ => Some(EvictionDirective::get(input, found == ENTRY_VERSION_NAMESPACES)?),
         };
         Ok(Self { stamp, expired_max, eviction, commands: COMMANDS.get(input)? })
     }
@@ -103,11 +99,11 @@ impl Decode for Entry {
 const OWN: u8 = 3;
 const META: u8 = 4;
 
-impl Encode for Command {
-    fn put(&self, out: &mut impl Sink) {
+impl Encode for LogCommand {
+    fn put(&self, out: &mut impl ByteSink) {
         match self {
             Self::Write(request) => request.put(out),
-            Self::Own { slots, epoch } => {
+            Self::OwnSlots { slots, epoch } => {
                 (OWN, epoch).put(out);
                 SLOTS.put(slots, out);
             }
@@ -116,12 +112,12 @@ impl Encode for Command {
     }
 }
 
-impl Decode for Command {
-    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
+impl Decode for LogCommand {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         Ok(match input.read()? {
-            OWN => Self::Own { epoch: input.read()?, slots: SLOTS.get(input)? },
+            OWN => Self::OwnSlots { epoch: input.read()?, slots: SLOTS.get(input)? },
             META => Self::Meta(input.read()?),
-            tag => Self::Write(request::get(tag, input)?),
+            tag => Self::Write(request::decode_write_request(tag, input)?),
         })
     }
 }
@@ -129,46 +125,46 @@ impl Decode for Command {
 // The meta shard.
 
 /// Nodes in ascending order of their ids, each with a `T`.
-pub const fn sorted_nodes<T>() -> Checked<(NodeId, T)> {
-    Checked(NODES, |nodes| nodes.is_sorted_by(|(a, _), (b, _)| a < b), "order of nodes")
+pub(crate) const fn sorted_nodes_format<T>() -> CheckedListFormat<(NodeId, T)> {
+    CheckedListFormat(NODES, |nodes| nodes.is_sorted_by(|(a, _), (b, _)| a < b), "order of nodes")
 }
 
 /// The records of shards, in ascending order of their ids.
-pub const SHARD_RECORDS: Checked<ShardRecord> = Checked(
-    List::U16(1 + limits::SHARDS_MAX as usize, "number of shards"),
+pub(crate) const SHARD_RECORDS: CheckedListFormat<ShardRecord> = CheckedListFormat(
+    ListFormat::U16(1 + limits::SHARDS_MAX as usize, "number of shards"),
     |records| records.is_sorted_by(|a, b| a.group.shard < b.group.shard),
     "order of shards",
 );
 
-const REPLICAS: List = List::U16(limits::NODES_MAX, "number of replicas");
+const REPLICAS: ListFormat = ListFormat::U16(limits::NODES_MAX, "number of replicas");
 
 layout!(enum MetaCommand, "meta command" {
     1 => Bootstrap(bootstrap),
     2 => Activate { group, epoch },
     3 => Announce { node, addresses },
-    4 => Zone { node, zone },
+    4 => SetZone { node, zone },
     5 => Joined { node },
-    6 => Changed { shard, number, made },
+    6 => MembershipChanged { shard, number, completed },
     7 => Decide { at, decision },
     8 => Release(release),
-    9 => Evict(policy),
+    9 => SetEvictionPolicy(policy),
     10 => Users(users),
     11 => Libraries(libraries),
     12 => Namespaces(namespaces),
 });
-layout!(struct Bootstrap { cluster, nodes: sorted_nodes(), shards: SHARD_RECORDS });
-layout!(struct Addresses { peer, http });
+layout!(struct InitialClusterMap { cluster, nodes: sorted_nodes_format(), shards: SHARD_RECORDS });
+layout!(struct NodeAddresses { peer, http });
 layout!(struct ShardRecord { group, phase, epoch, replicas: REPLICAS, slots: SLOTS });
-layout!(enum Phase, "phase" { 0 => Creating, 1 => Active });
+layout!(enum GroupPhase, "phase" { 0 => Creating, 1 => Active });
 
-layout!(enum Decision, "decision" {
-    1 => Begin { by, history_max, request },
+layout!(enum MapDecision, "decision" {
+    1 => Begin { requested_by, history_max, request },
     2 => Place { shard, nodes: NODES },
-    3 => TakeBack { shard },
-    4 => Forget { node },
+    3 => RollBack { shard },
+    4 => RemoveNode { node },
     5 => End { operation, failed },
 });
-layout!(enum Request, "request" {
+layout!(enum MembershipRequest, "request" {
     1 => Add { addresses, zone },
     2 => Replace { node, addresses, zone },
     3 => Remove { node },
@@ -177,4 +173,4 @@ layout!(enum Request, "request" {
     6 => Pause,
     7 => Resume,
 });
-layout!(struct MembershipChange { number, taken_back, replicas: REPLICAS });
+layout!(struct PendingMembershipChange { number, is_rolling_back, replicas: REPLICAS });

@@ -12,14 +12,12 @@
 //! A field that a later release adds to requests, such as an id or a session, goes under a new tag in front of one of
 //! these forms. A request without it keeps its bytes.
 
-use steadfast_codec::types::{Release, Revision, Slot};
-use steadfast_codec::{Decode, DecodeError, Encode, Format, List, Sink, Source, layout, limits};
+use steadfast_codec::types::{ReleaseVersion, Revision, Slot};
+use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, FieldFormat, ListFormat, layout, limits};
 
 use crate::entry::call::CALLS;
-use crate::entry::increment::{Increment, TtlPolicy};
-use crate::entry::request::{
-    BatchOptions, Condition, KeyCommand, Predicate, RequestMode, WriteRequest,
-};
+use crate::entry::increment::{IncrementCommand, IncrementTtlPolicy};
+use crate::entry::request::{BatchOptions, Condition, KeyCommand, Predicate, RequestMode, WriteRequest};
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
@@ -45,38 +43,38 @@ layout!(enum KeyCommand, "step" {
     3 => Delete(key),
     4 => Increment(increment),
 } except Call);
-layout!(struct Increment { key, by, initial, min, max, life });
-layout!(enum TtlPolicy, "life" { 0 => Kept, 1 => OfCreated(ttl), 2 => Renewed(ttl) });
+layout!(struct IncrementCommand { key, by, initial, min, max, ttl_policy });
+layout!(enum IncrementTtlPolicy, "life" { 0 => Keep, 1 => OnCreate(ttl), 2 => Renew(ttl) });
 
 impl Encode for WriteRequest {
-    fn put(&self, out: &mut impl Sink) {
-        out.require(|| fits_its_mode(self), "shape of a request");
+    fn put(&self, out: &mut impl ByteSink) {
+        out.require(|| is_encodable_in_its_mode(self), "shape of a request");
         match &self.mode {
-            RequestMode::Single => put_single(self, out),
-            RequestMode::Transaction { otherwise, found_bytes_max } => {
-                out.require(|| self.items() <= limits::TRANSACTION_ITEMS_MAX, "number of steps");
+            RequestMode::Single => encode_single(self, out),
+            RequestMode::Transaction { otherwise, read_bytes_max } => {
+                out.require(|| self.transaction_item_count() <= limits::TRANSACTION_ITEMS_MAX, "number of steps");
                 out.require(|| is_in_one_slot(self), "slot of a transaction");
-                (TRANSACTION, found_bytes_max, &self.conditions).put(out);
-                out.list16(self.commands.iter());
+                (TRANSACTION, read_bytes_max, &self.conditions).put(out);
+                out.put_list16(self.commands.iter());
                 otherwise.put(out);
             }
-            RequestMode::Batch(options) => put_batch(self, options, out),
+            RequestMode::Batch(options) => encode_batch(self, options, out),
         }
     }
 }
 
 /// Reads the request that follows `tag`.
-pub(super) fn get(tag: u8, input: &mut impl Source) -> Result<WriteRequest, DecodeError> {
+pub(super) fn decode_write_request(tag: u8, input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError> {
     match tag {
-        PUT | DELETE | INCREMENT => get_single(tag, input),
-        TRANSACTION => get_transaction(input),
-        BATCH => get_batch(input),
+        PUT | DELETE | INCREMENT => decode_single(tag, input),
+        TRANSACTION => decode_transaction(input),
+        BATCH => decode_batch(input),
         tag => Err(DecodeError::UnknownTag { what: "command", tag }),
     }
 }
 
 /// Whether the form of its mode can hold all of a request.
-fn fits_its_mode(request: &WriteRequest) -> bool {
+fn is_encodable_in_its_mode(request: &WriteRequest) -> bool {
     let WriteRequest { conditions, commands, mode } = request;
     match (mode, &commands[..], &conditions[..]) {
         (RequestMode::Single, [KeyCommand::Get(_) | KeyCommand::Call(_)], _) => false,
@@ -85,18 +83,16 @@ fn fits_its_mode(request: &WriteRequest) -> bool {
             command.key() == Some(key) && !matches!(predicate, Predicate::ValueIs(_))
         }
         (RequestMode::Single, ..) => false,
-        (RequestMode::Transaction { .. }, ..) => {
-            request.all_commands().all(|it| it.key().is_some())
-        }
+        (RequestMode::Transaction { .. }, ..) => request.all_commands().all(|it| it.key().is_some()),
         (RequestMode::Batch(_), ..) => {
             request.calls().count() == commands.len()
-                && conditions.iter().all(|condition| watched(condition).is_some())
-                && conditions.iter().filter_map(watched).is_sorted_by_key(|(_, it)| it.is_none())
+                && conditions.iter().all(|condition| watched_revisions(condition).is_some())
+                && conditions.iter().filter_map(watched_revisions).is_sorted_by_key(|(_, it)| it.is_none())
         }
     }
 }
 
-fn put_single(request: &WriteRequest, out: &mut impl Sink) {
+fn encode_single(request: &WriteRequest, out: &mut impl ByteSink) {
     let predicate = PredicateOrZero(request.conditions.first().map(|it| &it.predicate));
     match request.commands.first() {
         Some(KeyCommand::Put { key, value, ttl }) => (PUT, predicate, ttl, key, value).put(out),
@@ -111,7 +107,7 @@ fn put_single(request: &WriteRequest, out: &mut impl Sink) {
 struct PredicateOrZero<'a>(Option<&'a Predicate>);
 
 impl Encode for PredicateOrZero<'_> {
-    fn put(&self, out: &mut impl Sink) {
+    fn put(&self, out: &mut impl ByteSink) {
         match self.0 {
             Some(predicate) => predicate.put(out),
             None => 0_u8.put(out),
@@ -119,8 +115,8 @@ impl Encode for PredicateOrZero<'_> {
     }
 }
 
-fn get_single(tag: u8, input: &mut impl Source) -> Result<WriteRequest, DecodeError> {
-    let predicate = match input.rest().first().copied() {
+fn decode_single(tag: u8, input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError> {
+    let predicate = match input.remaining_bytes().first().copied() {
         Some(0) => input.skip(1).map(|()| None)?,
         Some(1..=3) | None => Some(Predicate::get(input)?),
         Some(tag) => return Err(DecodeError::UnknownTag { what: "condition", tag }),
@@ -133,10 +129,9 @@ fn get_single(tag: u8, input: &mut impl Source) -> Result<WriteRequest, DecodeEr
     Ok(WriteRequest::single(command, predicate))
 }
 
-fn get_transaction(input: &mut impl Source) -> Result<WriteRequest, DecodeError> {
+fn decode_transaction(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError> {
     // The three lists share one limit.
-    let list =
-        |earlier: usize| List::U16(limits::TRANSACTION_ITEMS_MAX - earlier, "number of steps");
+    let list = |earlier: usize| ListFormat::U16(limits::TRANSACTION_ITEMS_MAX - earlier, "number of steps");
     let found_bytes_max = input.read()?;
     let conditions: Vec<Condition> = list(0).get(input)?;
     let then: Vec<KeyCommand> = list(conditions.len()).get(input)?;
@@ -151,50 +146,50 @@ fn get_transaction(input: &mut impl Source) -> Result<WriteRequest, DecodeError>
 /// Whether a transaction has a key, and all its keys are in one slot.
 fn is_in_one_slot(request: &WriteRequest) -> bool {
     let tested = request.conditions.iter().map(|condition| &condition.key);
-    let mut slots = tested.chain(request.all_commands().filter_map(KeyCommand::key)).map(Slot::of);
+    let mut slots = tested.chain(request.all_commands().filter_map(KeyCommand::key)).map(Slot::for_key);
     let first = slots.next();
     first.is_some() && slots.all(|slot| Some(slot) == first)
 }
 
 /// Returns the revisions of the key and of the shard that a `WATCH` saw.
-fn watched(condition: &Condition) -> Option<(Revision, Option<Revision>)> {
+fn watched_revisions(condition: &Condition) -> Option<(Revision, Option<Revision>)> {
     let Predicate::Unchanged { revision, since } = condition.predicate else { return None };
     Some((revision, since))
 }
 
-fn put_batch(request: &WriteRequest, options: &BatchOptions, out: &mut impl Sink) {
+fn encode_batch(request: &WriteRequest, options: &BatchOptions, out: &mut impl ByteSink) {
     let has_rights = if options.script_rights.is_some() { HAS_RIGHTS } else { 0 };
-    let has_release = if Release::V0_3 <= options.release { HAS_RELEASE } else { 0 };
-    let watches = || request.conditions.iter().filter_map(watched);
+    let has_release = if ReleaseVersion::V0_3 <= options.release { HAS_RELEASE } else { 0 };
+    let watches = || request.conditions.iter().filter_map(watched_revisions);
     BATCH.put(out);
-    out.len16(request.conditions.len() | has_rights | has_release);
+    out.put_len16(request.conditions.len() | has_rights | has_release);
     for (condition, (revision, _)) in request.conditions.iter().zip(watches()) {
         (&condition.key, revision).put(out);
     }
     (options.output_bytes_max, options.visits_max, options.seed).put(out);
-    out.len16(request.commands.len());
+    out.put_len16(request.commands.len());
     request.calls().for_each(|call| call.put(out));
     if has_release != 0 {
         let since = || watches().filter_map(|(_, since)| since);
         (options.release, options.is_transaction).put(out);
-        out.len16(since().count());
+        out.put_len16(since().count());
         since().for_each(|since| since.put(out));
     }
     options.script_rights.iter().for_each(|rights| rights.put(out));
 }
 
-fn get_batch(input: &mut impl Source) -> Result<WriteRequest, DecodeError> {
+fn decode_batch(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError> {
     let count = usize::from(input.read::<u16>()?);
-    let watched: Vec<_> = input.items(count & !(HAS_RIGHTS | HAS_RELEASE))?;
+    let watched: Vec<_> = input.read_items(count & !(HAS_RIGHTS | HAS_RELEASE))?;
     let (output_bytes_max, visits_max, seed) = input.read()?;
     let mut options = BatchOptions { output_bytes_max, visits_max, seed, ..Default::default() };
-    let calls = CALLS.get_len(input)?;
+    let calls = CALLS.decode_len(input)?;
     let commands = (0..calls).map(|_| input.read().map(KeyCommand::Call));
     let commands = commands.collect::<Result<_, _>>()?;
     let mut since = Vec::<Revision>::new();
     if count & HAS_RELEASE != 0 {
         (options.release, options.is_transaction, since) = input.read()?;
-        if options.release < Release::V0_3 {
+        if options.release < ReleaseVersion::V0_3 {
             return Err(DecodeError::OutOfBounds { what: "release of a batch" });
         }
     }
@@ -203,9 +198,5 @@ fn get_batch(input: &mut impl Source) -> Result<WriteRequest, DecodeError> {
         key,
         predicate: Predicate::Unchanged { revision, since: since.get(index).copied() },
     });
-    Ok(WriteRequest {
-        conditions: conditions.collect(),
-        commands,
-        mode: RequestMode::Batch(options),
-    })
+    Ok(WriteRequest { conditions: conditions.collect(), commands, mode: RequestMode::Batch(options) })
 }

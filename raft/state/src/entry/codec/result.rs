@@ -12,7 +12,7 @@
 //! ```
 
 use steadfast_codec::types::{LogTime, Revision};
-use steadfast_codec::{DecodeError, Encode, Sink, Source, layout, limits};
+use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, layout, limits};
 
 use crate::entry::increment::{IncrementError, IncrementResult};
 use crate::entry::reply::{AbortReason, KeyResult, VersionedValue, WriteResult};
@@ -37,23 +37,23 @@ layout!(struct VersionedValue { value, revision, deadline });
 layout!(struct IncrementResult { value, created, deadline });
 layout!(enum IncrementError, "reason" {
     1 => NotANumber,
-    2 => PastBound { current },
+    2 => OutOfBounds { current },
     3 => Overflow { current },
 });
-layout!(enum AbortReason, "obstacle" { 1 => Increment(error), 2 => TooMuchFound, 3 => NoValue });
+layout!(enum AbortReason, "obstacle" { 1 => Increment(error), 2 => ReadTooLarge, 3 => WrongType });
 
 /// Appends the result of a request of this mode, after which the shard had this revision and time.
-pub fn put_result(
+pub fn encode_write_result(
     result: &WriteResult,
     mode: &RequestMode,
     (revision, now): (Revision, LogTime),
-    out: &mut impl Sink,
+    out: &mut impl ByteSink,
 ) {
     let left_ms = |deadline: Option<LogTime>| Some(deadline?.0.saturating_sub(now.0).max(1));
     match (mode, result) {
         (RequestMode::Batch(_), WriteResult::Executed { results, .. }) => {
             (OUTPUTS, true).put(out);
-            out.len32(results.len());
+            out.put_len32(results.len());
             result.outputs().for_each(|output| output.put(out));
         }
         (RequestMode::Batch(_), _) => (OUTPUTS, false).put(out),
@@ -76,14 +76,14 @@ pub fn put_result(
             }
             _transaction => {
                 (TRANSACTED, succeeded, changed).put(out);
-                out.list16(results.iter());
+                out.put_list16(results.iter());
             }
         },
     }
 }
 
-/// Reads what [`put_result`] wrote at the shard's time `now`.
-pub fn get_result(input: &mut impl Source, now: LogTime) -> Result<WriteResult, DecodeError> {
+/// Reads what [`encode_write_result`] wrote at the shard's time `now`.
+pub fn decode_write_result(input: &mut impl ByteSource, now: LogTime) -> Result<WriteResult, DecodeError> {
     let deadline = |left_ms: Option<u64>| left_ms.map(|ms| LogTime(now.0.saturating_add(ms)));
     let single = |result| WriteResult::executed([result]);
     Ok(match input.read()? {
@@ -108,7 +108,7 @@ pub fn get_result(input: &mut impl Source, now: LogTime) -> Result<WriteResult, 
         TRANSACTED => {
             let (succeeded, changed) = input.read()?;
             let count = input.read_len16(limits::TRANSACTION_ITEMS_MAX, "number of steps")?;
-            WriteResult::Executed { succeeded, changed, results: input.items(count)? }
+            WriteResult::Executed { succeeded, changed, results: input.read_items(count)? }
         }
         ABORTED => {
             let (succeeded, index, reason) = input.read()?;

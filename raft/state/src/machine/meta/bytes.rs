@@ -21,22 +21,22 @@
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
-use steadfast_codec::{Decode, DecodeError, Encode, Format, NODE_OR_ZERO, Sink, Source, layout};
+use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, FieldFormat, NODE_OR_ZERO, layout};
 
-use super::{Meta, NodePhase, NodeRecord, OperationRecord};
-use crate::entry::codec::{SHARD_RECORDS, sorted_nodes};
+use super::{ClusterMap, NodePhase, NodeRecord, OperationRecord};
+use crate::entry::codec::{SHARD_RECORDS, sorted_nodes_format};
 
 const JOINING: u8 = 0;
 const ACTIVE: u8 = 1;
 const DRAINING: u8 = 2;
 const LEAVING: u8 = 3;
 
-impl Meta {
+impl ClusterMap {
     /// Appends the map, for a stream of this version.
     pub(crate) fn put(&self, out: &mut BytesMut, content: u8) {
         (self.version, self.cluster).put(out);
-        out.list16(self.nodes.iter().map(|(node, it)| (node, it.counter, &it.addresses)));
-        out.list16(self.shards.values());
+        out.put_list16(self.nodes.iter().map(|(node, it)| (node, it.counter, &it.addresses)));
+        out.put_list16(self.shards.values());
         (self.last_node, self.paused).put(out);
         self.nodes.values().for_each(|it| (it.phase, &it.zone).put(out));
         (&self.changes, &self.operations).put(out);
@@ -51,10 +51,10 @@ impl Meta {
         }
     }
 
-    /// Decodes what [`Meta::put`] appended in a stream of this version, which is at least 2.
+    /// Decodes what [`ClusterMap::put`] appended in a stream of this version, which is at least 2.
     pub(crate) fn get(input: &mut &[u8], content: u8) -> Result<Self, DecodeError> {
         let (version, cluster) = input.read()?;
-        let nodes = sorted_nodes().get(input)?.into_iter().map(|(node, (counter, addresses))| {
+        let nodes = sorted_nodes_format().get(input)?.into_iter().map(|(node, (counter, addresses))| {
             (node, NodeRecord { addresses, zone: String::new(), counter, phase: NodePhase::Active })
         });
         let nodes: BTreeMap<_, _> = nodes.collect();
@@ -81,29 +81,29 @@ impl Meta {
     }
 }
 
-layout!(struct OperationRecord { node: NODE_OR_ZERO, by, begun, changes_made, ended, request });
+layout!(struct OperationRecord { node: NODE_OR_ZERO, requested_by, started_at, changes_made, ended, request });
 
 impl Encode for NodePhase {
-    fn put(&self, out: &mut impl Sink) {
-        let (tag, heir) = match *self {
+    fn put(&self, out: &mut impl ByteSink) {
+        let (tag, replacement) = match *self {
             Self::Joining => (JOINING, None),
             Self::Active => (ACTIVE, None),
             Self::Draining => (DRAINING, None),
-            Self::Leaving { heir } => (LEAVING, heir),
+            Self::Leaving { replacement } => (LEAVING, replacement),
         };
         tag.put(out);
-        NODE_OR_ZERO.put(&heir, out);
+        NODE_OR_ZERO.put(&replacement, out);
     }
 }
 
 impl Decode for NodePhase {
-    fn get(input: &mut impl Source) -> Result<Self, DecodeError> {
-        let (tag, heir) = (input.read()?, NODE_OR_ZERO.get(input)?);
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        let (tag, replacement) = (input.read()?, NODE_OR_ZERO.get(input)?);
         Ok(match tag {
             JOINING => Self::Joining,
             ACTIVE => Self::Active,
             DRAINING => Self::Draining,
-            LEAVING => Self::Leaving { heir },
+            LEAVING => Self::Leaving { replacement },
             tag => return Err(DecodeError::UnknownTag { what: "phase of a node", tag }),
         })
     }

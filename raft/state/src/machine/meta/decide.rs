@@ -5,59 +5,51 @@
 
 use steadfast_codec::types::{LogTime, NodeId, OperationId, ReplicaId, ShardId};
 
-use super::{Meta, NodePhase, NodeRecord, OperationRecord};
-use crate::entry::membership::{Addresses, Decision, MembershipChange, Request};
-use crate::entry::meta::Phase;
+use super::{ClusterMap, NodePhase, NodeRecord, OperationRecord};
+use crate::entry::membership::{MapDecision, MembershipRequest, NodeAddresses, PendingMembershipChange};
+use crate::entry::meta::GroupPhase;
 
-impl Meta {
+impl ClusterMap {
     /// Whether a decision is valid and would change anything.
-    pub(super) fn allows(&self, decision: &Decision) -> bool {
+    pub(super) fn is_valid_decision(&self, decision: &MapDecision) -> bool {
         match decision {
-            Decision::Begin { request, .. } => self.allows_request(request),
-            Decision::Place { shard, nodes } => self.allows_place(*shard, nodes),
-            Decision::TakeBack { shard } => {
-                self.changes.get(shard).is_some_and(|change| !change.taken_back)
-            }
-            Decision::Forget { node } => self.can_be_forgotten(*node),
-            Decision::End { operation, .. } => {
-                self.operations.get(operation).is_some_and(|it| it.ended.is_none())
-            }
+            MapDecision::Begin { request, .. } => self.is_valid_request(request),
+            MapDecision::Place { shard, nodes } => self.is_valid_placement(*shard, nodes),
+            MapDecision::RollBack { shard } => self.changes.get(shard).is_some_and(|change| !change.is_rolling_back),
+            MapDecision::RemoveNode { node } => self.can_remove_node(*node),
+            MapDecision::End { operation, .. } => self.operations.get(operation).is_some_and(|it| it.ended.is_none()),
         }
     }
 
-    fn allows_request(&self, request: &Request) -> bool {
+    fn is_valid_request(&self, request: &MembershipRequest) -> bool {
         let phase = |node: &NodeId| self.nodes.get(node).map(|record| record.phase);
         match request {
-            Request::Add { addresses, .. } => self.is_free(&addresses.peer, None),
-            Request::Replace { node, addresses, .. } => {
+            MembershipRequest::Add { addresses, .. } => self.is_address_free(&addresses.peer, None),
+            MembershipRequest::Replace { node, addresses, .. } => {
                 matches!(phase(node), Some(NodePhase::Active | NodePhase::Draining))
-                    && self.is_free(&addresses.peer, Some(*node))
+                    && self.is_address_free(&addresses.peer, Some(*node))
             }
-            Request::Remove { node } => {
+            MembershipRequest::Remove { node } => {
                 matches!(phase(node), Some(NodePhase::Active | NodePhase::Draining))
             }
-            Request::Drain { node } => phase(node) == Some(NodePhase::Active),
-            Request::Undrain { node } => phase(node) == Some(NodePhase::Draining),
-            Request::Pause => !self.paused,
-            Request::Resume => self.paused,
+            MembershipRequest::Drain { node } => phase(node) == Some(NodePhase::Active),
+            MembershipRequest::Undrain { node } => phase(node) == Some(NodePhase::Draining),
+            MembershipRequest::Pause => !self.paused,
+            MembershipRequest::Resume => self.paused,
         }
     }
 
     /// Whether no node but `except` has the address `peer`.
-    fn is_free(&self, peer: &str, except: Option<NodeId>) -> bool {
-        self.nodes
-            .iter()
-            .all(|(node, record)| Some(*node) == except || record.addresses.peer != peer)
+    fn is_address_free(&self, peer: &str, except: Option<NodeId>) -> bool {
+        self.nodes.iter().all(|(node, record)| Some(*node) == except || record.addresses.peer != peer)
     }
 
-    fn allows_place(&self, shard: ShardId, nodes: &[NodeId]) -> bool {
+    fn is_valid_placement(&self, shard: ShardId, nodes: &[NodeId]) -> bool {
         let Some(record) = self.shards.get(&shard) else { return false };
-        let joined = |node: &NodeId| {
-            self.nodes.get(node).is_some_and(|record| record.phase != NodePhase::Joining)
-        };
+        let joined = |node: &NodeId| self.nodes.get(node).is_some_and(|record| record.phase != NodePhase::Joining);
         let is_once = |(at, node): (usize, &NodeId)| !nodes[..at].contains(node);
         let now = record.replicas.iter().map(|replica| replica.node());
-        record.phase == Phase::Active
+        record.phase == GroupPhase::Active
             && !self.changes.contains_key(&shard)
             && !nodes.is_empty()
             && nodes.iter().all(joined)
@@ -66,7 +58,7 @@ impl Meta {
     }
 
     /// Whether a leaving node has nothing left, or a node never joined.
-    fn can_be_forgotten(&self, node: NodeId) -> bool {
+    fn can_remove_node(&self, node: NodeId) -> bool {
         match self.nodes.get(&node).map(|record| record.phase) {
             Some(NodePhase::Joining) => true,
             Some(NodePhase::Leaving { .. }) => {
@@ -78,32 +70,34 @@ impl Meta {
         }
     }
 
-    /// Applies a decision that [`Meta::allows`].
-    pub(super) fn execute(&mut self, decision: &Decision, now: LogTime) {
+    /// Applies a decision that [`ClusterMap::is_valid_decision`] accepted.
+    pub(super) fn apply_decision(&mut self, decision: &MapDecision, now: LogTime) {
         match decision {
-            Decision::Begin { request, by, history_max } => {
-                let node = self.begin(request);
-                let is_done =
-                    matches!(request, Request::Undrain { .. } | Request::Pause | Request::Resume);
+            MapDecision::Begin { request, requested_by, history_max } => {
+                let node = self.begin_operation(request);
+                let is_done = matches!(
+                    request,
+                    MembershipRequest::Undrain { .. } | MembershipRequest::Pause | MembershipRequest::Resume
+                );
                 let record = OperationRecord {
                     request: request.clone(),
                     node,
-                    by: by.clone(),
-                    begun: now,
+                    requested_by: requested_by.clone(),
+                    started_at: now,
                     ended: is_done.then_some((now, None)),
                     changes_made: 0,
                 };
                 self.operations.insert(OperationId(self.version.0), record);
-                self.forget_operations((*history_max).into());
+                self.prune_operations((*history_max).into());
             }
-            Decision::Place { shard, nodes } => self.place(*shard, nodes),
-            Decision::TakeBack { shard } => {
+            MapDecision::Place { shard, nodes } => self.place_replicas(*shard, nodes),
+            MapDecision::RollBack { shard } => {
                 if let Some(change) = self.changes.get_mut(shard) {
-                    change.taken_back = true;
+                    change.is_rolling_back = true;
                 }
             }
-            Decision::Forget { node } => self.forget(*node),
-            Decision::End { operation, failed } => {
+            MapDecision::RemoveNode { node } => self.remove_node(*node),
+            MapDecision::End { operation, failed } => {
                 if let Some(operation) = self.operations.get_mut(operation) {
                     operation.ended = Some((now, failed.clone()));
                 }
@@ -112,31 +106,31 @@ impl Meta {
     }
 
     /// Starts a requested operation, and returns the node that it concerns.
-    fn begin(&mut self, request: &Request) -> Option<NodeId> {
+    fn begin_operation(&mut self, request: &MembershipRequest) -> Option<NodeId> {
         match request {
-            Request::Add { addresses, zone } => Some(self.expect(addresses, zone)),
-            Request::Replace { node, addresses, zone } => {
-                let heir = self.expect(addresses, zone);
-                self.set_phase(*node, NodePhase::Leaving { heir: Some(heir) });
+            MembershipRequest::Add { addresses, zone } => Some(self.add_joining_node(addresses, zone)),
+            MembershipRequest::Replace { node, addresses, zone } => {
+                let heir = self.add_joining_node(addresses, zone);
+                self.set_phase(*node, NodePhase::Leaving { replacement: Some(heir) });
                 Some(heir)
             }
-            Request::Remove { node } => {
-                self.set_phase(*node, NodePhase::Leaving { heir: None });
+            MembershipRequest::Remove { node } => {
+                self.set_phase(*node, NodePhase::Leaving { replacement: None });
                 Some(*node)
             }
-            Request::Drain { node } => {
+            MembershipRequest::Drain { node } => {
                 self.set_phase(*node, NodePhase::Draining);
                 Some(*node)
             }
-            Request::Undrain { node } => {
+            MembershipRequest::Undrain { node } => {
                 self.set_phase(*node, NodePhase::Active);
                 Some(*node)
             }
-            Request::Pause => {
+            MembershipRequest::Pause => {
                 self.paused = true;
                 None
             }
-            Request::Resume => {
+            MembershipRequest::Resume => {
                 self.paused = false;
                 None
             }
@@ -144,19 +138,15 @@ impl Meta {
     }
 
     /// Gives a new node its id.
-    fn expect(&mut self, addresses: &Addresses, zone: &str) -> NodeId {
+    fn add_joining_node(&mut self, addresses: &NodeAddresses, zone: &str) -> NodeId {
         self.last_node.0 += 1;
-        let record = NodeRecord {
-            addresses: addresses.clone(),
-            zone: zone.to_owned(),
-            counter: 1,
-            phase: NodePhase::Joining,
-        };
+        let record =
+            NodeRecord { addresses: addresses.clone(), zone: zone.to_owned(), counter: 1, phase: NodePhase::Joining };
         self.nodes.insert(self.last_node, record);
         self.last_node
     }
 
-    fn place(&mut self, shard: ShardId, nodes: &[NodeId]) {
+    fn place_replicas(&mut self, shard: ShardId, nodes: &[NodeId]) {
         let Some(record) = self.shards.get_mut(&shard) else { return };
         let old = record.replicas.clone();
         let mut replica_on = |node: &NodeId| {
@@ -164,7 +154,7 @@ impl Meta {
                 return *replica;
             }
             if shard == ShardId::META {
-                return ReplicaId::in_meta(*node);
+                return ReplicaId::in_meta_shard(*node);
             }
             let counter = self.nodes.get_mut(node).map_or(1, |record| {
                 record.counter += 1;
@@ -178,11 +168,10 @@ impl Meta {
             return;
         }
         let number = self.version.0;
-        self.changes.insert(shard, MembershipChange { number, replicas, taken_back: false });
+        self.changes.insert(shard, PendingMembershipChange { number, replicas, is_rolling_back: false });
     }
 
-    /// Ends the change of a shard's members.
-    pub(super) fn end_change(&mut self, shard: ShardId, made: bool) {
+    pub(super) fn end_membership_change(&mut self, shard: ShardId, made: bool) {
         let change = self.changes.remove(&shard).filter(|_| made);
         if let (Some(change), Some(record)) = (change, self.shards.get_mut(&shard)) {
             record.replicas = change.replicas;
@@ -192,17 +181,17 @@ impl Meta {
     }
 
     /// Removes a node from the map. If it was to replace another, that one reverts to what it was.
-    fn forget(&mut self, node: NodeId) {
+    fn remove_node(&mut self, node: NodeId) {
         self.nodes.remove(&node);
         for record in self.nodes.values_mut() {
-            if record.phase == (NodePhase::Leaving { heir: Some(node) }) {
+            if record.phase == (NodePhase::Leaving { replacement: Some(node) }) {
                 record.phase = NodePhase::Active;
             }
         }
     }
 
     /// Forgets the oldest operations that have ended, beyond `kept`.
-    fn forget_operations(&mut self, kept: usize) {
+    fn prune_operations(&mut self, kept: usize) {
         let ended = self.operations.iter().filter(|(_, it)| it.ended.is_some());
         let ended: Vec<OperationId> = ended.map(|(id, _)| *id).collect();
         for operation in &ended[..ended.len().saturating_sub(kept)] {

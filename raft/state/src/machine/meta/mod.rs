@@ -1,4 +1,4 @@
-//! The cluster map: nodes, shards and replica placement (D8).
+//! The cluster map: nodes, shards and replica placement (decision 17).
 //!
 //! ```text
 //!   Bootstrap --> shard 0   creating         Activate --> shard s   active
@@ -28,54 +28,48 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use steadfast_codec::types::{
-    ClusterId, Epoch, GroupId, LogTime, NodeId, OperationId, Release, ReplicaId, ShardId,
+    ClusterId, GroupId, LogTime, MapEpoch, NodeId, OperationId, ReleaseVersion, ReplicaId, ShardId,
 };
 
-use crate::entry::access::Users;
-use crate::entry::eviction::Policy;
-use crate::entry::library::Libraries;
-use crate::entry::membership::{Addresses, MembershipChange, Request};
-use crate::entry::meta::{Bootstrap, MetaCommand, Phase, ShardRecord};
-use crate::entry::namespace::Namespaces;
+use crate::entry::access::UserDirectory;
+use crate::entry::eviction::EvictionPolicy;
+use crate::entry::library::FunctionLibraries;
+use crate::entry::membership::{MembershipRequest, NodeAddresses, PendingMembershipChange};
+use crate::entry::meta::{GroupPhase, InitialClusterMap, MetaCommand, ShardRecord};
+use crate::entry::namespace::NamespaceTable;
 
 mod bytes;
 mod decide;
 
-/// The cluster's map.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Meta {
-    version: Epoch,
+pub struct ClusterMap {
+    version: MapEpoch,
     cluster: ClusterId,
     nodes: BTreeMap<NodeId, NodeRecord>,
     /// The highest id that a node was given.
     last_node: NodeId,
     shards: BTreeMap<ShardId, ShardRecord>,
-    changes: BTreeMap<ShardId, MembershipChange>,
+    changes: BTreeMap<ShardId, PendingMembershipChange>,
     paused: bool,
     operations: BTreeMap<OperationId, OperationRecord>,
     /// The minimum release that all nodes run.
-    release: Release,
-    /// The eviction policy.
-    eviction: Policy,
-    users: Arc<Users>,
-    libraries: Arc<Libraries>,
-    namespaces: Arc<Namespaces>,
+    release: ReleaseVersion,
+    eviction: EvictionPolicy,
+    users: Arc<UserDirectory>,
+    libraries: Arc<FunctionLibraries>,
+    namespaces: Arc<NamespaceTable>,
 }
 
-/// A node in the map.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRecord {
-    /// Its last known addresses.
-    pub addresses: Addresses,
+    pub addresses: NodeAddresses,
     /// The zone it is in. Empty: none.
     pub zone: String,
     /// The highest counter that a replica there was given.
     pub counter: u32,
-    /// Its lifecycle phase.
     pub phase: NodePhase,
 }
 
-/// A node's lifecycle phase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum NodePhase {
     /// It was added, and has not been seen in the cluster yet.
@@ -86,72 +80,60 @@ pub enum NodePhase {
     /// It leads nothing and gets no more replicas.
     Draining,
     /// Its replicas are moving away; then it is removed.
-    Leaving {
-        /// Its replacement, if any.
-        heir: Option<NodeId>,
-    },
+    Leaving { replacement: Option<NodeId> },
 }
 
 /// An operator's request and its progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OperationRecord {
-    /// What was asked for.
-    pub request: Request,
+    pub request: MembershipRequest,
     /// The node concerned (for a new one, its new id). `None`: all nodes.
     pub node: Option<NodeId>,
-    /// Who asked, and why.
-    pub by: String,
-    /// When it began.
-    pub begun: LogTime,
+    /// Requester, reason.
+    pub requested_by: String,
+    pub started_at: LogTime,
     /// When it ended, and why it failed if it did.
     pub ended: Option<(LogTime, Option<String>)>,
     /// Membership changes made while it ran.
     pub changes_made: u32,
 }
 
-impl Meta {
-    /// Returns the number of changes so far. 0: the cluster is not founded yet.
-    pub fn version(&self) -> Epoch {
+impl ClusterMap {
+    /// Returns the number of changes so far. 0: the cluster is not bootstrapped yet.
+    pub fn version(&self) -> MapEpoch {
         self.version
     }
 
-    /// Returns the cluster.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// Returns the nodes.
     pub fn nodes(&self) -> &BTreeMap<NodeId, NodeRecord> {
         &self.nodes
     }
 
     /// Returns the minimum release that all nodes run, whose features may be used.
-    pub fn release(&self) -> Release {
+    pub fn release(&self) -> ReleaseVersion {
         self.release
     }
 
-    /// Returns the eviction policy.
-    pub fn eviction(&self) -> Policy {
+    pub fn eviction_policy(&self) -> EvictionPolicy {
         self.eviction
     }
 
-    /// Returns users and roles.
-    pub fn users(&self) -> &Arc<Users> {
+    pub fn users(&self) -> &Arc<UserDirectory> {
         &self.users
     }
 
-    /// Returns the libraries of functions.
-    pub fn libraries(&self) -> &Arc<Libraries> {
+    pub fn libraries(&self) -> &Arc<FunctionLibraries> {
         &self.libraries
     }
 
-    /// Returns the namespaces.
-    pub fn namespaces(&self) -> &Arc<Namespaces> {
+    pub fn namespaces(&self) -> &Arc<NamespaceTable> {
         &self.namespaces
     }
 
-    /// Returns the highest id that a node was given.
-    pub fn last_node(&self) -> NodeId {
+    pub fn last_node_id(&self) -> NodeId {
         self.last_node
     }
 
@@ -165,17 +147,14 @@ impl Meta {
         &self.shards
     }
 
-    /// Returns the membership changes in progress.
-    pub fn changes(&self) -> &BTreeMap<ShardId, MembershipChange> {
+    pub fn pending_changes(&self) -> &BTreeMap<ShardId, PendingMembershipChange> {
         &self.changes
     }
 
-    /// Whether new changes are paused.
     pub fn is_paused(&self) -> bool {
         self.paused
     }
 
-    /// Returns recent operator requests.
     pub fn operations(&self) -> &BTreeMap<OperationId, OperationRecord> {
         &self.operations
     }
@@ -189,17 +168,17 @@ impl Meta {
         replicas.extend(new.iter().filter(|replica| !old.contains(replica)));
         if shard == ShardId::META {
             let joined = self.nodes.iter().filter(|(_, node)| node.phase != NodePhase::Joining);
-            let all = joined.map(|(node, _)| ReplicaId::in_meta(*node));
+            let all = joined.map(|(node, _)| ReplicaId::in_meta_shard(*node));
             replicas.extend(all.filter(|it| !old.contains(it) && !new.contains(it)));
         }
         replicas
     }
 
     /// Returns the map after `command`, for planning.
-    pub fn after(&self, command: &MetaCommand) -> Option<Self> {
+    pub fn preview(&self, command: &MetaCommand) -> Option<Self> {
         self.is_changed_by(command).then(|| {
             let mut after = self.clone();
-            after.change(command, LogTime::default());
+            after.apply(command, LogTime::default());
             after
         })
     }
@@ -207,43 +186,41 @@ impl Meta {
     /// Whether `command` would change anything.
     pub(super) fn is_changed_by(&self, command: &MetaCommand) -> bool {
         match command {
-            MetaCommand::Bootstrap(_) => self.version == Epoch(0),
+            MetaCommand::Bootstrap(_) => self.version == MapEpoch(0),
             MetaCommand::Activate { group, epoch } => self.is_creating(*group, *epoch),
             MetaCommand::Announce { node, addresses } => {
                 self.nodes.get(node).is_some_and(|record| record.addresses != *addresses)
             }
-            MetaCommand::Zone { node, zone } => {
-                self.nodes.get(node).is_some_and(|record| record.zone != *zone)
-            }
+            MetaCommand::SetZone { node, zone } => self.nodes.get(node).is_some_and(|record| record.zone != *zone),
             MetaCommand::Joined { node } => {
                 self.nodes.get(node).is_some_and(|record| record.phase == NodePhase::Joining)
             }
-            MetaCommand::Changed { shard, number, made: _ } => {
+            MetaCommand::MembershipChanged { shard, number, completed: _ } => {
                 self.changes.get(shard).is_some_and(|change| change.number == *number)
             }
             MetaCommand::Release(release) => self.release < *release,
-            MetaCommand::Evict(policy) => self.eviction != *policy,
+            MetaCommand::SetEvictionPolicy(policy) => self.eviction != *policy,
             MetaCommand::Users(users) => users.version == self.users.version + 1,
             MetaCommand::Libraries(libraries) => libraries.version == self.libraries.version + 1,
             MetaCommand::Namespaces(namespaces) => self.namespaces.version < namespaces.version,
-            MetaCommand::Decide { at, decision } => *at == self.version && self.allows(decision),
+            MetaCommand::Decide { at, decision } => *at == self.version && self.is_valid_decision(decision),
         }
     }
 
-    fn is_creating(&self, group: GroupId, epoch: Epoch) -> bool {
+    fn is_creating(&self, group: GroupId, epoch: MapEpoch) -> bool {
         self.shards.get(&group.shard).is_some_and(|record| {
-            record.group == group && record.epoch == epoch && record.phase == Phase::Creating
+            record.group == group && record.epoch == epoch && record.phase == GroupPhase::Creating
         })
     }
 
-    /// Applies a change that [`Meta::is_changed_by`] accepted, at the shard's time `now`.
-    pub(super) fn change(&mut self, command: &MetaCommand, now: LogTime) {
+    /// Applies a change that [`ClusterMap::is_changed_by`] accepted, at the shard's time `now`.
+    pub(super) fn apply(&mut self, command: &MetaCommand, now: LogTime) {
         self.version.0 += 1;
         match command {
             MetaCommand::Bootstrap(first) => self.bootstrap(first),
             MetaCommand::Activate { group, .. } => {
                 if let Some(record) = self.shards.get_mut(&group.shard) {
-                    record.phase = Phase::Active;
+                    record.phase = GroupPhase::Active;
                 }
             }
             MetaCommand::Announce { node, addresses } => {
@@ -251,25 +228,25 @@ impl Meta {
                     record.addresses = addresses.clone();
                 }
             }
-            MetaCommand::Zone { node, zone } => {
+            MetaCommand::SetZone { node, zone } => {
                 if let Some(record) = self.nodes.get_mut(node) {
                     record.zone.clone_from(zone);
                 }
             }
             MetaCommand::Joined { node } => self.set_phase(*node, NodePhase::Active),
-            MetaCommand::Changed { shard, made, .. } => self.end_change(*shard, *made),
+            MetaCommand::MembershipChanged { shard, completed, .. } => self.end_membership_change(*shard, *completed),
             MetaCommand::Release(release) => self.release = *release,
-            MetaCommand::Evict(policy) => self.eviction = *policy,
+            MetaCommand::SetEvictionPolicy(policy) => self.eviction = *policy,
             MetaCommand::Users(users) => self.users = Arc::clone(users),
             MetaCommand::Libraries(libraries) => self.libraries = Arc::clone(libraries),
             MetaCommand::Namespaces(namespaces) => self.namespaces = Arc::clone(namespaces),
-            MetaCommand::Decide { decision, .. } => self.execute(decision, now),
+            MetaCommand::Decide { decision, .. } => self.apply_decision(decision, now),
         }
     }
 
-    fn bootstrap(&mut self, first: &Bootstrap) {
+    fn bootstrap(&mut self, first: &InitialClusterMap) {
         self.cluster = first.cluster;
-        let record = |addresses: &Addresses| NodeRecord {
+        let record = |addresses: &NodeAddresses| NodeRecord {
             addresses: addresses.clone(),
             zone: String::new(),
             counter: 1,

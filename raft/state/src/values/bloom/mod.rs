@@ -2,7 +2,7 @@
 //!
 //! A filter is a stack of layers. New items go into the last; when that is at its capacity, a larger one with half its
 //! error rate follows. A layer is cut into blocks, and all bits of an item lie in one block. Blocks are records of a
-//! [`Sequence`], and exist from their first bit on.
+//! [`ItemSequence`], and exist from their first bit on.
 //!
 //! ```text
 //!   header   0 u64 | capacity u64 | expansion u16 | hashes u8 | items u64                  big-endian
@@ -24,7 +24,7 @@ mod tests;
 use bytes::{Buf, BufMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::sequence::{Item, Sequence};
+use super::sequence::{ItemRef, ItemSequence};
 use crate::context::SeededRng;
 use crate::failure::Failure;
 
@@ -52,13 +52,12 @@ const LAYERS_MAX: u8 = 64;
 /// Most bits that an item sets: its hash has no more.
 pub(crate) const HASHES_MAX: u8 = 64;
 
-/// A Bloom filter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Bloom(Sequence);
+pub struct Bloom(ItemSequence);
 
 /// A filter's parameters, and how full it is.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Header {
+pub(crate) struct BloomHeader {
     /// Of the first layer.
     pub(crate) capacity: u64,
     /// By what factor each layer is larger than the one before. 0: there is only one.
@@ -76,7 +75,7 @@ pub(crate) struct Layer {
     hashes: u8,
 }
 
-impl Header {
+impl BloomHeader {
     /// Redis's defaults: 100 items, at an error rate below 1 %.
     pub(crate) const DEFAULT: Self = Self { capacity: 100, expansion: 2, hashes: 7, items: 0 };
 
@@ -123,7 +122,7 @@ impl Header {
 
 impl Layer {
     /// Returns the number of its blocks, and the bytes of each.
-    fn blocks(self) -> (usize, usize) {
+    fn block_layout(self) -> (usize, usize) {
         // A plain filter needs 1.44 k bits an item. 1.5 k + k^2 / 128 makes up for blocks that fill unevenly.
         let hashes = u64::from(self.hashes);
         let bytes = (self.capacity * hashes * (192 + hashes)).div_ceil(128 * 8);
@@ -132,71 +131,70 @@ impl Layer {
     }
 
     /// Returns the address of an item's block, and the generator of its bits there.
-    fn locate(self, item: &[u8]) -> ([u8; ADDRESS_BYTES], SeededRng) {
+    fn locate_block(self, item: &[u8]) -> ([u8; ADDRESS_BYTES], SeededRng) {
         let mut hash = SeededRng::new(xxh3_64_with_seed(item, self.number.into()));
-        let index = hash.below(self.blocks().0) as u64;
+        let index = hash.next_below(self.block_layout().0) as u64;
         ((u64::from(self.number) << INDEX_BITS | index).to_be_bytes(), hash)
     }
 
     /// Returns the offset and the mask of each bit of an item, in a record of `len` bytes.
-    fn bits(self, mut hash: SeededRng, len: usize) -> impl Iterator<Item = (usize, u8)> {
-        let bits = (0..self.hashes).map(move |_| hash.below((len - ADDRESS_BYTES) * 8));
+    fn bit_positions(self, mut hash: SeededRng, len: usize) -> impl Iterator<Item = (usize, u8)> {
+        let bits = (0..self.hashes).map(move |_| hash.next_below((len - ADDRESS_BYTES) * 8));
         bits.map(|bit| (ADDRESS_BYTES + bit / 8, 1 << (bit % 8)))
     }
 }
 
 impl Bloom {
     /// Returns its header and its blocks.
-    pub fn records(&self) -> &Sequence {
+    pub(crate) fn records(&self) -> &ItemSequence {
         &self.0
     }
 
-    /// Returns and clears the changed flag.
-    pub fn take_changed(&mut self) -> bool {
+    pub(crate) fn take_changed(&mut self) -> bool {
         self.0.take_changed()
     }
 
     /// Appends a record. Returns whether it is valid and in order.
-    pub fn load(&mut self, record: &[u8]) -> bool {
+    pub(crate) fn load_record(&mut self, record: &[u8]) -> bool {
         let last = self.0.len().checked_sub(1).and_then(|last| self.0.get(last));
-        let is_next = |at| last.map_or(at == 0, |last| address(last.bytes()) < at);
-        let is_valid = is_record(record) && is_next(address(record));
+        let is_next = |at| last.map_or(at == 0, |last| record_address(last.bytes()) < at);
+        let is_valid = is_valid_record(record) && is_next(record_address(record));
         if is_valid {
-            self.put(record);
+            self.put_record(record);
         }
         is_valid
     }
 
     /// Returns up to `count` records from an address on, within about `bytes`, and the next address: 0 at the end.
-    pub fn part(&self, from: u64, count: usize, bytes: usize) -> (Vec<Item<'_>>, u64) {
+    pub(crate) fn export_page(&self, from: u64, count: usize, bytes: usize) -> (Vec<ItemRef<'_>>, u64) {
         let fitting = usize::try_from(bytes as u64 / BLOCK_BYTES_MAX).unwrap_or(count);
-        let mut records = self.0.range(self.0.find(&from.to_be_bytes()).0..self.0.len());
+        let mut records = self.0.range(self.0.search(&from.to_be_bytes()).0..self.0.len());
         let part = records.by_ref().take(count.min(fitting).max(1)).collect();
-        (part, records.next().map_or(0, |next| address(next.bytes())))
+        (part, records.next().map_or(0, |next| record_address(next.bytes())))
     }
 
-    pub(crate) fn put(&mut self, record: &[u8]) {
-        self.0.settle(record, ADDRESS_BYTES);
+    pub(crate) fn put_record(&mut self, record: &[u8]) {
+        self.0.upsert_sorted(record, ADDRESS_BYTES);
     }
 
     /// Gives it this header, unless it has one. Returns whether it is new.
-    pub(crate) fn create(&mut self, header: Header) -> bool {
+    pub(crate) fn init_if_new(&mut self, header: BloomHeader) -> bool {
         let is_new = self.0.is_empty();
         if is_new {
-            self.put(&header.encode());
+            self.put_record(&header.encode());
         }
         is_new
     }
 
-    pub(crate) fn header(&self) -> Header {
-        self.0.get(0).and_then(|first| Header::decode(first.bytes())).expect("invariant 3")
+    pub(crate) fn header(&self) -> BloomHeader {
+        self.0.get(0).and_then(|first| BloomHeader::decode(first.bytes())).expect("invariant 3")
     }
 
     pub(crate) fn contains(&self, item: &[u8]) -> bool {
         self.header().layers().any(|layer| {
-            let (address, hash) = layer.locate(item);
-            let Some(block) = self.0.find(&address).1.map(Item::bytes) else { return false };
-            layer.bits(hash, block.len()).all(|(at, mask)| block[at] & mask != 0)
+            let (address, hash) = layer.locate_block(item);
+            let Some(block) = self.0.search(&address).1.map(ItemRef::bytes) else { return false };
+            layer.bit_positions(hash, block.len()).all(|(at, mask)| block[at] & mask != 0)
         })
     }
 
@@ -214,24 +212,24 @@ impl Bloom {
             });
         }
         let layer = header.layers().last().expect("there is at least one");
-        let (address, hash) = layer.locate(item);
-        let empty = || [&address[..], &vec![0; layer.blocks().1]].concat();
-        let mut block = self.0.find(&address).1.map_or_else(empty, |it| it.bytes().to_vec());
-        layer.bits(hash, block.len()).for_each(|(at, mask)| block[at] |= mask);
-        self.put(&block);
-        self.put(&header.encode());
+        let (address, hash) = layer.locate_block(item);
+        let empty = || [&address[..], &vec![0; layer.block_layout().1]].concat();
+        let mut block = self.0.search(&address).1.map_or_else(empty, |it| it.bytes().to_vec());
+        layer.bit_positions(hash, block.len()).for_each(|(at, mask)| block[at] |= mask);
+        self.put_record(&block);
+        self.put_record(&header.encode());
         Ok(true)
     }
 }
 
 /// Whether these bytes are a header or a block.
-pub fn is_record(record: &[u8]) -> bool {
+pub(crate) fn is_valid_record(record: &[u8]) -> bool {
     let bytes = record.len().saturating_sub(ADDRESS_BYTES) as u64;
     let is_block = (BLOCK_BYTES_MIN..=BLOCK_BYTES_MAX).contains(&bytes)
-        && (1..=LAYERS_MAX.into()).contains(&(address(record) >> INDEX_BITS));
-    is_block || Header::decode(record).is_some()
+        && (1..=LAYERS_MAX.into()).contains(&(record_address(record) >> INDEX_BITS));
+    is_block || BloomHeader::decode(record).is_some()
 }
 
-pub(crate) fn address(mut record: &[u8]) -> u64 {
+pub(crate) fn record_address(mut record: &[u8]) -> u64 {
     record.get_u64()
 }

@@ -1,16 +1,16 @@
 use super::*;
 
-fn filled(header: Header, items: u32) -> Bloom {
+fn filled_filter(header: BloomHeader, items: u32) -> Bloom {
     let mut filter = Bloom::default();
-    filter.create(header);
+    filter.init_if_new(header);
     (0..items).for_each(|item| _ = filter.add(&item.to_be_bytes()).unwrap());
     filter
 }
 
 #[test]
-fn filters_miss_nothing_and_keep_their_error_rate() {
+fn filters_have_no_false_negatives_and_meet_their_error_rate() {
     for (capacity, expansion) in [(3_100, 0), (100, 2), (620, 1)] {
-        let filter = filled(Header { capacity, expansion, hashes: 5, items: 0 }, 3_100);
+        let filter = filled_filter(BloomHeader { capacity, expansion, hashes: 5, items: 0 }, 3_100);
         let found = |item: &u32| filter.contains(&item.to_be_bytes());
         assert!((0..3_100).all(|item| found(&item)));
         let wrong = (10_000..16_400).filter(found).count();
@@ -20,9 +20,9 @@ fn filters_miss_nothing_and_keep_their_error_rate() {
 
 /// Low rates cannot be sampled, so they are computed: the load of a block has a Poisson distribution.
 #[test]
-fn full_layers_keep_every_error_rate() {
+fn full_layers_meet_every_error_rate() {
     for hashes in 2..=HASHES_MAX {
-        let (blocks, bytes) = Layer { number: 1, capacity: CAPACITY_MAX, hashes }.blocks();
+        let (blocks, bytes) = Layer { number: 1, capacity: CAPACITY_MAX, hashes }.block_layout();
         let (mean, k) = (CAPACITY_MAX as f64 / blocks as f64, f64::from(hashes));
         let (mut log_probability, mut rate) = (-mean, 0.0);
         for load in (1..4_000).map(f64::from) {
@@ -34,15 +34,15 @@ fn full_layers_keep_every_error_rate() {
 }
 
 #[test]
-fn an_item_costs_one_block_of_the_largest_filter() {
-    let largest = Header { capacity: CAPACITY_MAX, hashes: HASHES_MAX, ..Header::DEFAULT };
-    assert_eq!([0, 1, 2].map(|items| filled(largest, items).0.bytes()), [27, 1_035, 2_043]);
+fn adding_an_item_touches_one_block_of_the_largest_filter() {
+    let largest = BloomHeader { capacity: CAPACITY_MAX, hashes: HASHES_MAX, ..BloomHeader::DEFAULT };
+    assert_eq!([0, 1, 2].map(|items| filled_filter(largest, items).0.bytes()), [27, 1_035, 2_043]);
 }
 
 #[test]
-fn a_filter_with_all_its_layers_refuses_more() {
-    let header = Header { capacity: 1, expansion: 1, ..Header::DEFAULT };
-    let mut filter = filled(header, LAYERS_MAX.into());
+fn a_filter_at_its_layer_limit_rejects_items() {
+    let header = BloomHeader { capacity: 1, expansion: 1, ..BloomHeader::DEFAULT };
+    let mut filter = filled_filter(header, LAYERS_MAX.into());
     filter.take_changed();
     assert_eq!(filter.add(b"more"), Err("filter is full: it has 64 sub-filters".into()));
     assert!(!filter.take_changed());
@@ -50,19 +50,19 @@ fn a_filter_with_all_its_layers_refuses_more() {
 
 /// Logs and snapshots depend on the sizes of layers and on which bits an item sets.
 #[test]
-fn filters_keep_their_bytes() {
-    let filter = filled(Header::DEFAULT, 1_000);
-    let bytes: Vec<u8> = filter.0.iter().flat_map(Item::bytes).copied().collect();
+fn filter_encoding_is_stable() {
+    let filter = filled_filter(BloomHeader::DEFAULT, 1_000);
+    let bytes: Vec<u8> = filter.0.iter().flat_map(ItemRef::bytes).copied().collect();
     assert_eq!((bytes.len(), crc32fast::hash(&bytes)), (3_368, 3_375_574_619));
 }
 
 #[test]
-fn parts_miss_no_item_while_a_filter_grows() {
-    let mut filter = filled(Header { capacity: 1 << 20, ..Header::DEFAULT }, 100);
+fn paged_export_misses_no_item_while_a_filter_grows() {
+    let mut filter = filled_filter(BloomHeader { capacity: 1 << 20, ..BloomHeader::DEFAULT }, 100);
     let (mut copy, mut from) = (Bloom::default(), 0);
     loop {
-        let (part, next) = filter.part(from, 7, usize::MAX);
-        assert!(part.iter().all(|record| copy.load(record.bytes())));
+        let (part, next) = filter.export_page(from, 7, usize::MAX);
+        assert!(part.iter().all(|record| copy.load_record(record.bytes())));
         if next == 0 {
             break;
         }
@@ -73,19 +73,19 @@ fn parts_miss_no_item_while_a_filter_grows() {
 }
 
 #[test]
-fn damaged_filters_are_used_or_refused() {
-    let whole = filled(Header { capacity: 2, ..Header::DEFAULT }, 5);
+fn corrupt_filters_never_panic() {
+    let whole = filled_filter(BloomHeader { capacity: 2, ..BloomHeader::DEFAULT }, 5);
     let (mut rng, mut used) = (SeededRng::new(1), 0);
     for _ in 0..3_000 {
         let mut records: Vec<_> = whole.0.iter().map(|it| it.bytes().to_vec()).collect();
-        let (record, at) = (rng.below(records.len()), rng.below(27));
-        match rng.below(8) {
+        let (record, at) = (rng.next_below(records.len()), rng.next_below(27));
+        match rng.next_below(8) {
             0 => records[record].truncate(at),
             1 => drop(records.remove(record)),
-            how => records[record][at] = [0, 0xff, rng.draw().to_le_bytes()[0]][how % 3],
+            how => records[record][at] = [0, 0xff, rng.next_u64().to_le_bytes()[0]][how % 3],
         }
         let mut filter = Bloom::default();
-        if records.iter().all(|record| filter.load(record)) {
+        if records.iter().all(|record| filter.load_record(record)) {
             assert_eq!(filter.add(b"more").is_ok(), filter.contains(b"more"));
             used += 1;
         }

@@ -5,269 +5,259 @@ use std::ops::{Range, RangeInclusive};
 use bytes::{Buf, BufMut};
 use steadfast_codec::types::LogTime;
 
-use super::id::{ID_BYTES, Id};
+use super::id::{ID_BYTES, StreamEntryId};
 use crate::context::VisitBudget;
 use crate::failure::Failure;
-use crate::values::map::{put_text, text_at};
-use crate::values::sequence::Item;
-use crate::values::stream::{CONSUMER, GROUP, Head, PENDING, Stream, TAKEN};
+use crate::values::map::{length_prefixed_range, put_length_prefixed};
+use crate::values::sequence::ItemRef;
+use crate::values::stream::{CONSUMER, CONSUMER_PENDING, GROUP, PENDING, Stream, StreamMetadata};
 
-/// A group.
 #[derive(Clone, Copy, Debug)]
-pub struct Group {
+pub(crate) struct ConsumerGroup {
     pub(crate) number: u64,
-    /// The last delivered id.
-    pub last: Id,
+    pub last_delivered: StreamEntryId,
     /// How many entries it has read since the stream began, if that is known.
-    pub read: Option<u64>,
+    pub entries_read: Option<u64>,
 }
 
-/// A member of a group.
 #[derive(Clone, Copy, Debug)]
-pub struct Consumer {
+pub(crate) struct StreamConsumer {
     /// The number by which its pending entries refer to it.
     pub number: u64,
-    /// When it was last seen.
-    pub seen: LogTime,
+    pub seen_at: LogTime,
 }
 
 /// An entry that was delivered but not acknowledged.
 #[derive(Clone, Copy, Debug)]
-pub struct Pending {
+pub(crate) struct PendingEntry {
     /// The number of that consumer.
     pub consumer: u64,
-    /// The last delivery time.
     pub delivered_at: LogTime,
-    /// The delivery count.
-    pub times: u64,
+    pub delivery_count: u64,
 }
 
-impl Group {
-    /// What stands for an unknown number of entries.
-    const UNKNOWN: u64 = u64::MAX;
+impl ConsumerGroup {
+    const ENTRIES_READ_UNKNOWN: u64 = u64::MAX;
 
-    fn of(mut value: &[u8]) -> Self {
-        let (number, last) = (value.get_u64(), Id::of(value));
+    fn decode(mut value: &[u8]) -> Self {
+        let (number, last_delivered) = (value.get_u64(), StreamEntryId::from_prefix(value));
         value.advance(ID_BYTES);
-        let read = Some(value.get_u64()).filter(|read| *read != Self::UNKNOWN);
-        Self { number, last, read }
+        let entries_read = Some(value.get_u64()).filter(|entries_read| *entries_read != Self::ENTRIES_READ_UNKNOWN);
+        Self { number, last_delivered, entries_read }
     }
 }
 
-impl Consumer {
-    fn of(mut value: &[u8]) -> Self {
-        Self { number: value.get_u64(), seen: LogTime(value.get_u64()) }
+impl StreamConsumer {
+    fn decode(mut value: &[u8]) -> Self {
+        Self { number: value.get_u64(), seen_at: LogTime(value.get_u64()) }
     }
 }
 
-impl Pending {
-    pub(crate) fn of(mut value: &[u8]) -> Self {
-        Self {
-            consumer: value.get_u64(),
-            delivered_at: LogTime(value.get_u64()),
-            times: value.get_u64(),
-        }
+impl PendingEntry {
+    pub(crate) fn decode(mut value: &[u8]) -> Self {
+        Self { consumer: value.get_u64(), delivered_at: LogTime(value.get_u64()), delivery_count: value.get_u64() }
     }
 }
 
 /// Returns the prefix of a record that is keyed by name.
-fn named(kind: u8, of: &[u8], name: &[u8]) -> Vec<u8> {
+fn name_prefix(kind: u8, of: &[u8], name: &[u8]) -> Vec<u8> {
     let mut place = [&[kind], of].concat();
-    put_text(&mut place, name);
+    put_length_prefixed(&mut place, name);
     place
 }
 
 /// Returns the prefix of records that are keyed by number.
-fn numbered(kind: u8, number: u64) -> [u8; 9] {
+fn number_prefix(kind: u8, number: u64) -> [u8; 9] {
     let mut place = [kind; 9];
     place[1..].copy_from_slice(&number.to_be_bytes());
     place
 }
 
-/// Returns the name in a record, and its data.
-fn named_in(record: Item<'_>, at: usize) -> (Item<'_>, &[u8]) {
-    let name = text_at(record.bytes(), at);
+fn split_named_record(record: ItemRef<'_>, at: usize) -> (ItemRef<'_>, &[u8]) {
+    let name = length_prefixed_range(record.bytes(), at);
     let value = &record.bytes()[name.end..];
-    (record.part(name), value)
+    (record.slice(name), value)
 }
 
 impl Stream {
-    /// Returns a group.
-    pub fn group(&self, name: &[u8]) -> Option<Group> {
-        let place = named(GROUP, &[], name);
-        self.0.find(&place).1.map(|record| Group::of(&record.bytes()[place.len()..]))
+    pub(crate) fn group(&self, name: &[u8]) -> Option<ConsumerGroup> {
+        let place = name_prefix(GROUP, &[], name);
+        self.0.search(&place).1.map(|record| ConsumerGroup::decode(&record.bytes()[place.len()..]))
     }
 
     /// Returns all groups with their names, in name order.
-    pub fn groups(&self) -> Vec<(Item<'_>, Group)> {
-        let records = self.0.range(self.with(&[GROUP]));
-        let groups = records.map(|record| named_in(record, 1));
-        let mut groups: Vec<_> = groups.map(|(name, value)| (name, Group::of(value))).collect();
+    pub(crate) fn groups(&self) -> Vec<(ItemRef<'_>, ConsumerGroup)> {
+        let records = self.0.range(self.prefix_range(&[GROUP]));
+        let groups = records.map(|record| split_named_record(record, 1));
+        let mut groups: Vec<_> = groups.map(|(name, value)| (name, ConsumerGroup::decode(value))).collect();
         groups.sort_unstable_by_key(|(name, _)| name.bytes());
         groups
     }
 
     /// Creates a group. The name must be unused.
-    pub fn add_group(&mut self, name: &[u8], last: Id, read: Option<u64>) -> Group {
-        let group = Group { number: self.next_number(), last, read };
+    pub(crate) fn add_group(
+        &mut self,
+        name: &[u8],
+        last_delivered: StreamEntryId,
+        entries_read: Option<u64>,
+    ) -> ConsumerGroup {
+        let group = ConsumerGroup { number: self.allocate_number(), last_delivered, entries_read };
         self.set_group(name, group);
         group
     }
 
-    pub(crate) fn set_group(&mut self, name: &[u8], group: Group) {
-        let mut record = named(GROUP, &[], name);
+    pub(crate) fn set_group(&mut self, name: &[u8], group: ConsumerGroup) {
+        let mut record = name_prefix(GROUP, &[], name);
         let place = record.len();
         record.put_u64(group.number);
-        record.put_slice(&group.last.to_bytes());
-        record.put_u64(group.read.unwrap_or(Group::UNKNOWN));
-        self.0.settle(&record, place);
+        record.put_slice(&group.last_delivered.to_bytes());
+        record.put_u64(group.entries_read.unwrap_or(ConsumerGroup::ENTRIES_READ_UNKNOWN));
+        self.0.upsert_sorted(&record, place);
     }
 
     /// Removes a group with all that it has.
-    pub(crate) fn remove_group(&mut self, name: &[u8], group: Group) {
+    pub(crate) fn remove_group(&mut self, name: &[u8], group: ConsumerGroup) {
         let consumers: Vec<_> = self.consumers(group).into_iter().map(|(_, it)| it).collect();
         for consumer in consumers {
-            self.0.remove(self.with(&numbered(TAKEN, consumer.number)));
+            self.0.remove(self.prefix_range(&number_prefix(CONSUMER_PENDING, consumer.number)));
         }
-        self.0.remove(self.with(&numbered(PENDING, group.number)));
-        self.0.remove(self.with(&numbered(CONSUMER, group.number)));
-        self.0.remove(self.with(&named(GROUP, &[], name)));
+        self.0.remove(self.prefix_range(&number_prefix(PENDING, group.number)));
+        self.0.remove(self.prefix_range(&number_prefix(CONSUMER, group.number)));
+        self.0.remove(self.prefix_range(&name_prefix(GROUP, &[], name)));
     }
 
-    /// Returns a member of a group.
-    pub fn consumer(&self, group: Group, name: &[u8]) -> Option<Consumer> {
-        let place = named(CONSUMER, &group.number.to_be_bytes(), name);
-        self.0.find(&place).1.map(|record| Consumer::of(&record.bytes()[place.len()..]))
+    pub(crate) fn consumer(&self, group: ConsumerGroup, name: &[u8]) -> Option<StreamConsumer> {
+        let place = name_prefix(CONSUMER, &group.number.to_be_bytes(), name);
+        self.0.search(&place).1.map(|record| StreamConsumer::decode(&record.bytes()[place.len()..]))
     }
 
     /// Returns all consumers of a group with their names, in name order.
-    pub fn consumers(&self, group: Group) -> Vec<(Item<'_>, Consumer)> {
-        let records = self.0.range(self.with(&numbered(CONSUMER, group.number)));
-        let consumers = records.map(|record| named_in(record, 9));
-        let mut all: Vec<_> = consumers.map(|(name, it)| (name, Consumer::of(it))).collect();
+    pub(crate) fn consumers(&self, group: ConsumerGroup) -> Vec<(ItemRef<'_>, StreamConsumer)> {
+        let records = self.0.range(self.prefix_range(&number_prefix(CONSUMER, group.number)));
+        let consumers = records.map(|record| split_named_record(record, 9));
+        let mut all: Vec<_> = consumers.map(|(name, it)| (name, StreamConsumer::decode(it))).collect();
         all.sort_unstable_by_key(|(name, _)| name.bytes());
         all
     }
 
     /// Records a consumer's activity, and creates it if it is new.
-    pub fn see(&mut self, group: Group, name: &[u8], seen: LogTime) -> Consumer {
+    pub(crate) fn touch_consumer(&mut self, group: ConsumerGroup, name: &[u8], seen_at: LogTime) -> StreamConsumer {
         let known = self.consumer(group, name).map(|it| it.number);
-        let number = known.unwrap_or_else(|| self.next_number());
-        let mut record = named(CONSUMER, &group.number.to_be_bytes(), name);
+        let number = known.unwrap_or_else(|| self.allocate_number());
+        let mut record = name_prefix(CONSUMER, &group.number.to_be_bytes(), name);
         let place = record.len();
         record.put_u64(number);
-        record.put_u64(seen.0);
-        self.0.settle(&record, place);
-        Consumer { number, seen }
+        record.put_u64(seen_at.0);
+        self.0.upsert_sorted(&record, place);
+        StreamConsumer { number, seen_at }
     }
 
     /// Removes a consumer and its pending entries. Returns their number.
     pub(crate) fn remove_consumer(
         &mut self,
-        group: Group,
+        group: ConsumerGroup,
         name: &[u8],
         mut visits: VisitBudget<'_>,
     ) -> Result<usize, Failure> {
         let Some(consumer) = self.consumer(group, name) else { return Ok(0) };
-        let places = self.taken_by(consumer, &(Id::ZERO..=Id::MAX));
-        visits.take(places.len())?;
-        let ids: Vec<_> = self.taken(places.clone()).collect();
+        let places = self.consumer_pending_range(consumer, &(StreamEntryId::ZERO..=StreamEntryId::MAX));
+        visits.charge(places.len())?;
+        let ids: Vec<_> = self.consumer_pending_ids(places.clone()).collect();
         self.0.remove(places);
         for id in &ids {
-            self.0.remove(
-                self.with(&[&numbered(PENDING, group.number), &id.to_bytes()[..]].concat()),
-            );
+            self.0.remove(self.prefix_range(&[&number_prefix(PENDING, group.number), &id.to_bytes()[..]].concat()));
         }
-        self.0.remove(self.with(&named(CONSUMER, &group.number.to_be_bytes(), name)));
+        self.0.remove(self.prefix_range(&name_prefix(CONSUMER, &group.number.to_be_bytes(), name)));
         Ok(ids.len())
     }
 
-    /// Returns a pending entry of the group.
-    pub(crate) fn pending_entry(&self, group: Group, id: Id) -> Option<Pending> {
-        let place = [&numbered(PENDING, group.number), &id.to_bytes()[..]].concat();
-        self.0.find(&place).1.map(|record| Pending::of(&record.bytes()[place.len()..]))
+    pub(crate) fn pending_entry(&self, group: ConsumerGroup, id: StreamEntryId) -> Option<PendingEntry> {
+        let place = [&number_prefix(PENDING, group.number), &id.to_bytes()[..]].concat();
+        self.0.search(&place).1.map(|record| PendingEntry::decode(&record.bytes()[place.len()..]))
     }
 
     /// Returns the positions of the group's pending entries with these ids.
-    pub fn pending(&self, group: Group, ids: &RangeInclusive<Id>) -> Range<usize> {
-        self.places(&numbered(PENDING, group.number), ids)
+    pub(crate) fn pending_range(&self, group: ConsumerGroup, ids: &RangeInclusive<StreamEntryId>) -> Range<usize> {
+        self.prefix_id_range(&number_prefix(PENDING, group.number), ids)
     }
 
-    /// Returns what [`Stream::pending`] found.
-    pub fn all_pending(
+    pub(crate) fn pending_entries(
         &self,
         places: Range<usize>,
-    ) -> impl ExactSizeIterator<Item = (Id, Pending)> {
+    ) -> impl ExactSizeIterator<Item = (StreamEntryId, PendingEntry)> {
         self.0.range(places).map(|record| {
             let bytes = &record.bytes()[9..];
-            (Id::of(bytes), Pending::of(&bytes[ID_BYTES..]))
+            (StreamEntryId::from_prefix(bytes), PendingEntry::decode(&bytes[ID_BYTES..]))
         })
     }
 
     /// Returns the positions of a consumer's pending entries with these ids.
-    pub fn taken_by(&self, consumer: Consumer, ids: &RangeInclusive<Id>) -> Range<usize> {
-        self.places(&numbered(TAKEN, consumer.number), ids)
+    pub(crate) fn consumer_pending_range(
+        &self,
+        consumer: StreamConsumer,
+        ids: &RangeInclusive<StreamEntryId>,
+    ) -> Range<usize> {
+        self.prefix_id_range(&number_prefix(CONSUMER_PENDING, consumer.number), ids)
     }
 
-    /// Returns what [`Stream::taken_by`] found.
-    pub fn taken(&self, places: Range<usize>) -> impl ExactSizeIterator<Item = Id> {
-        self.0.range(places).map(|record| Id::of(&record.bytes()[9..]))
+    pub(crate) fn consumer_pending_ids(&self, places: Range<usize>) -> impl ExactSizeIterator<Item = StreamEntryId> {
+        self.0.range(places).map(|record| StreamEntryId::from_prefix(&record.bytes()[9..]))
     }
 
     /// Assigns an entry to a consumer, replacing any previous owner.
-    pub fn give(&mut self, group: Group, id: Id, pending: Pending) {
-        let taken = |consumer| [&numbered(TAKEN, consumer), &id.to_bytes()[..]].concat();
+    pub(crate) fn assign_pending(&mut self, group: ConsumerGroup, id: StreamEntryId, pending: PendingEntry) {
+        let taken = |consumer| [&number_prefix(CONSUMER_PENDING, consumer), &id.to_bytes()[..]].concat();
         let before = self.pending_entry(group, id).map(|it| it.consumer);
         if before != Some(pending.consumer) {
             if let Some(before) = before {
-                self.0.remove(self.with(&taken(before)));
+                self.0.remove(self.prefix_range(&taken(before)));
             }
-            self.0.add(&taken(pending.consumer));
+            self.0.insert_sorted(&taken(pending.consumer));
         }
-        let mut record = [&numbered(PENDING, group.number), &id.to_bytes()[..]].concat();
+        let mut record = [&number_prefix(PENDING, group.number), &id.to_bytes()[..]].concat();
         let place = record.len();
         record.put_u64(pending.consumer);
         record.put_u64(pending.delivered_at.0);
-        record.put_u64(pending.times);
-        self.0.settle(&record, place);
+        record.put_u64(pending.delivery_count);
+        self.0.upsert_sorted(&record, place);
     }
 
     /// Acknowledges an entry. Returns whether it was pending.
-    pub(crate) fn acknowledge(&mut self, group: Group, id: Id) -> bool {
+    pub(crate) fn acknowledge(&mut self, group: ConsumerGroup, id: StreamEntryId) -> bool {
         let Some(pending) = self.pending_entry(group, id) else { return false };
-        for number in [numbered(PENDING, group.number), numbered(TAKEN, pending.consumer)] {
-            self.0.remove(self.with(&[&number, &id.to_bytes()[..]].concat()));
+        for number in [number_prefix(PENDING, group.number), number_prefix(CONSUMER_PENDING, pending.consumer)] {
+            self.0.remove(self.prefix_range(&[&number, &id.to_bytes()[..]].concat()));
         }
         true
     }
 
     /// Inserts or replaces the record of a group or a consumer.
-    pub(crate) fn settle_named(&mut self, record: &[u8]) {
-        let name = text_at(record, if record[0] == GROUP { 1 } else { 9 });
-        self.0.settle(record, name.end);
+    pub(crate) fn upsert_named_record(&mut self, record: &[u8]) {
+        let name = length_prefixed_range(record, if record[0] == GROUP { 1 } else { 9 });
+        self.0.upsert_sorted(record, name.end);
     }
 
-    fn next_number(&mut self) -> u64 {
-        let head = self.head();
-        let numbers = head.numbers.saturating_add(1);
-        self.set_head(&Head { numbers, ..head });
-        numbers
+    fn allocate_number(&mut self) -> u64 {
+        let head = self.metadata();
+        let last_number = head.last_number.saturating_add(1);
+        self.set_metadata(&StreamMetadata { last_number, ..head });
+        last_number
     }
 
     /// Returns how many entries were ever added up to this one, unless deletions make that unknown.
-    pub fn read_upto(&self, id: Id) -> Option<u64> {
-        let (head, len) = (self.head(), self.len() as u64);
-        if head.added == 0 {
+    pub(crate) fn entries_added_up_to(&self, id: StreamEntryId) -> Option<u64> {
+        let (head, len) = (self.metadata(), self.len() as u64);
+        if head.entries_added == 0 {
             return Some(0);
         }
-        if len == 0 && id <= head.last || id == head.last {
-            return Some(head.added);
+        if len == 0 && id <= head.last_id || id == head.last_id {
+            return Some(head.entries_added);
         }
-        let first = self.first().map_or(Id::ZERO, |it| it.id);
-        let is_whole = head.deleted == Id::ZERO || head.deleted < first;
-        let gone = head.added.saturating_sub(len);
+        let first = self.first_entry().map_or(StreamEntryId::ZERO, |it| it.id);
+        let is_whole = head.max_deleted_id == StreamEntryId::ZERO || head.max_deleted_id < first;
+        let gone = head.entries_added.saturating_sub(len);
         match id {
-            _ if head.last < id || !is_whole => None,
+            _ if head.last_id < id || !is_whole => None,
             id if id < first => Some(gone),
             id if id == first => Some(gone.saturating_add(1)),
             _ => None,
@@ -275,16 +265,16 @@ impl Stream {
     }
 
     /// Whether entries after this one were deleted, other than the oldest.
-    pub(crate) fn has_gaps(&self, from: Id) -> bool {
-        let deleted = self.head().deleted;
-        !self.is_empty() && deleted != Id::ZERO && from <= deleted
+    pub(crate) fn has_tombstones_after(&self, from: StreamEntryId) -> bool {
+        let deleted = self.metadata().max_deleted_id;
+        !self.is_empty() && deleted != StreamEntryId::ZERO && from <= deleted
     }
 
     /// Returns how many entries a group has yet to read, if Redis's method can compute that.
-    pub(crate) fn lag(&self, group: Group) -> Option<u64> {
-        let added = self.head().added;
-        let read = group.read.filter(|_| !self.has_gaps(group.last));
-        let read = read.or_else(|| self.read_upto(group.last));
+    pub(crate) fn group_lag(&self, group: ConsumerGroup) -> Option<u64> {
+        let added = self.metadata().entries_added;
+        let read = group.entries_read.filter(|_| !self.has_tombstones_after(group.last_delivered));
+        let read = read.or_else(|| self.entries_added_up_to(group.last_delivered));
         if added == 0 { Some(0) } else { read.map(|read| added.saturating_sub(read)) }
     }
 }

@@ -5,60 +5,55 @@ use std::ops::RangeInclusive;
 
 use steadfast_codec::types::LogTime;
 
-use crate::entry::call::Output;
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
 
-/// Redis's error for an invalid id.
-pub const INVALID: Failure =
-    Failure::invalid("Invalid stream ID specified as stream command argument");
+pub(crate) const INVALID_ID: Failure =
+    Failure::invalid_argument("Invalid stream ID specified as stream command argument");
 
-/// The id of an entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Id(u128);
+pub struct StreamEntryId(u128);
 
 /// Bytes of an encoded id. They sort in id order.
-pub const ID_BYTES: usize = 16;
+pub(crate) const ID_BYTES: usize = 16;
 
-impl Id {
+impl StreamEntryId {
     /// Lower than any entry's id.
-    pub const ZERO: Self = Self(0);
-    /// The greatest.
-    pub const MAX: Self = Self(u128::MAX);
+    pub(crate) const ZERO: Self = Self(0);
+    pub(crate) const MAX: Self = Self(u128::MAX);
 
-    /// Builds an id from its parts.
-    pub fn new(ms: u64, number: u64) -> Self {
+    pub(crate) fn new(ms: u64, number: u64) -> Self {
         Self(u128::from(ms) << 64 | u128::from(number))
     }
 
     /// Parses an id, whose sequence number may be omitted.
-    pub fn parse(text: &[u8], number: u64) -> Result<Self, Failure> {
-        let mut parts = text.splitn(2, |byte| *byte == b'-').map(whole);
+    pub(crate) fn parse(text: &[u8], number: u64) -> Result<Self, Failure> {
+        let mut parts = text.splitn(2, |byte| *byte == b'-').map(parse_id_part);
         match (parts.next().flatten(), parts.next()) {
             (Some(ms), None) => Ok(Self::new(ms, number)),
             (Some(ms), Some(Some(number))) => Ok(Self::new(ms, number)),
-            _ => Err(INVALID),
+            _ => Err(INVALID_ID),
         }
     }
 
     /// Parses the bounds of a range: `-` and `+` are the least and the greatest id, and a leading ( excludes.
-    pub fn range(first: &[u8], last: &[u8]) -> Result<RangeInclusive<Self>, Failure> {
-        Ok(Self::start(first)?..=Self::end(last)?)
+    pub(crate) fn parse_range(first: &[u8], last: &[u8]) -> Result<RangeInclusive<Self>, Failure> {
+        Ok(Self::parse_range_start(first)?..=Self::parse_range_end(last)?)
     }
 
-    /// Parses the start of a range.
-    pub fn start(text: &[u8]) -> Result<Self, Failure> {
+    pub(crate) fn parse_range_start(text: &[u8]) -> Result<Self, Failure> {
         match text {
             b"-" => Ok(Self::ZERO),
             b"+" => Ok(Self::MAX),
             [b'(', rest @ ..] if !rest.is_empty() => {
-                let next = Self::parse(rest, 0)?.next();
+                let next = Self::parse(rest, 0)?.successor();
                 next.ok_or_else(|| "invalid start ID for the interval".into())
             }
             _ => Self::parse(text, 0),
         }
     }
 
-    fn end(text: &[u8]) -> Result<Self, Failure> {
+    fn parse_range_end(text: &[u8]) -> Result<Self, Failure> {
         match text {
             b"-" => Ok(Self::ZERO),
             b"+" => Ok(Self::MAX),
@@ -70,59 +65,53 @@ impl Id {
         }
     }
 
-    /// Returns the next one, if there is one.
-    pub fn next(self) -> Option<Self> {
+    pub(crate) fn successor(self) -> Option<Self> {
         self.0.checked_add(1).map(Self)
     }
 
     /// Returns the id generated at this time for the entry after `self`.
-    pub fn next_at(self, now: LogTime) -> Option<Self> {
-        if self.ms() < now.0 { Some(Self::new(now.0, 0)) } else { self.next() }
+    pub(crate) fn next_auto(self, now: LogTime) -> Option<Self> {
+        if self.ms() < now.0 { Some(Self::new(now.0, 0)) } else { self.successor() }
     }
 
     /// Returns the next id when only its time is specified.
-    pub fn next_of(self, ms: u64) -> Option<Self> {
-        match self.next() {
+    pub(crate) fn next_in_ms(self, ms: u64) -> Option<Self> {
+        match self.successor() {
             _ if self.ms() != ms => Some(Self::new(ms, 0)),
             next => next.filter(|next| next.ms() == ms),
         }
     }
 
-    /// Returns its time.
-    pub fn ms(self) -> u64 {
+    pub(crate) fn ms(self) -> u64 {
         (self.0 >> 64) as u64
     }
 
-    /// Returns its sequence number.
     #[expect(clippy::cast_possible_truncation, reason = "the lower half of 128 bits")]
-    pub fn number(self) -> u64 {
+    pub(crate) fn sequence(self) -> u64 {
         self.0 as u64
     }
 
-    /// Returns its bytes.
-    pub fn to_bytes(self) -> [u8; ID_BYTES] {
+    pub(crate) fn to_bytes(self) -> [u8; ID_BYTES] {
         self.0.to_be_bytes()
     }
 
-    /// Reads it off the front of `bytes`.
-    pub fn of(bytes: &[u8]) -> Self {
+    pub(crate) fn from_prefix(bytes: &[u8]) -> Self {
         let bytes = bytes.first_chunk();
         Self(u128::from_be_bytes(*bytes.expect("a record has all its parts")))
     }
 
-    /// Returns it as a reply.
-    pub fn output(self) -> Output {
-        Output::Bytes(self.to_string().into())
+    pub(crate) fn to_reply(self) -> CallReply {
+        CallReply::Bytes(self.to_string().into())
     }
 }
 
 /// Parses a part of an id. As in C, spaces and a plus may come first.
-pub fn whole(text: &[u8]) -> Option<u64> {
+pub(crate) fn parse_id_part(text: &[u8]) -> Option<u64> {
     str::from_utf8(text.trim_ascii_start()).ok()?.parse().ok()
 }
 
-impl fmt::Display for Id {
+impl fmt::Display for StreamEntryId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.ms(), self.number())
+        write!(f, "{}-{}", self.ms(), self.sequence())
     }
 }

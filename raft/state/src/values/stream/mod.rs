@@ -1,6 +1,6 @@
 //! Streams: entries in the order of their ids, and groups whose consumers share them.
 //!
-//! A whole stream is stored as records in one [`Sequence`], in byte order. So a change costs its own size, whatever the
+//! A whole stream is stored as records in one [`ItemSequence`], in byte order. So a change costs its own size, whatever the
 //! stream holds, and counting the records between two positions costs only their lookups.
 //!
 //! ```text
@@ -31,18 +31,17 @@ use std::ops::{Range, RangeInclusive};
 use bytes::{Buf, BufMut, Bytes};
 use steadfast_codec::limits;
 
-use super::map::{put_text, text_at};
-use super::sequence::{Item, Sequence};
+use super::map::{length_prefixed_range, put_length_prefixed};
+use super::sequence::{ItemRef, ItemSequence};
 use crate::context::ReplyBudget;
-use crate::entry::call::Output;
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::values::stream::id::{ID_BYTES, Id};
+use crate::values::stream::id::{ID_BYTES, StreamEntryId};
 
-/// Entries with their ids, and groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Stream(pub(crate) Sequence);
+pub struct Stream(pub(crate) ItemSequence);
 
-pub(crate) const HEAD: u8 = 0;
+pub(crate) const METADATA: u8 = 0;
 
 const GROUP: u8 = 1;
 
@@ -50,165 +49,154 @@ const CONSUMER: u8 = 2;
 
 pub(crate) const PENDING: u8 = 3;
 
-pub(crate) const TAKEN: u8 = 4;
+pub(crate) const CONSUMER_PENDING: u8 = 4;
 
 pub(crate) const ENTRY: u8 = 5;
 
-/// The hint in errors for stream replies that are too large.
-pub(crate) const INSTEAD: &str = "ask for fewer entries with COUNT";
+pub(crate) const TOO_LARGE_HINT: &str = "ask for fewer entries with COUNT";
 
-/// A stream's metadata.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Head {
+pub(crate) struct StreamMetadata {
     /// The greatest id that an entry ever had.
-    pub last: Id,
-    /// The greatest that was deleted.
-    pub deleted: Id,
-    /// How many entries were ever added.
-    pub added: u64,
+    pub last_id: StreamEntryId,
+    pub max_deleted_id: StreamEntryId,
+    pub entries_added: u64,
     /// The last number that a group or a consumer got.
-    pub(crate) numbers: u64,
+    pub(crate) last_number: u64,
 }
 
-/// An entry.
 #[derive(Clone, Copy, Debug)]
-pub struct Entry<'a> {
-    /// Its id.
-    pub id: Id,
-    record: Item<'a>,
+pub struct StreamEntry<'a> {
+    pub id: StreamEntryId,
+    record: ItemRef<'a>,
 }
 
-impl Head {
-    fn record(&self) -> Vec<u8> {
-        let (added, numbers) = (self.added.to_be_bytes(), self.numbers.to_be_bytes());
-        [&[HEAD], &self.last.to_bytes()[..], &self.deleted.to_bytes(), &added, &numbers].concat()
+impl StreamMetadata {
+    fn encode(&self) -> Vec<u8> {
+        let (added, numbers) = (self.entries_added.to_be_bytes(), self.last_number.to_be_bytes());
+        [&[METADATA], &self.last_id.to_bytes()[..], &self.max_deleted_id.to_bytes(), &added, &numbers].concat()
     }
 
-    pub(crate) fn of(record: &[u8]) -> Self {
-        let (last, deleted) = (Id::of(&record[1..]), Id::of(&record[1 + ID_BYTES..]));
+    pub(crate) fn decode(record: &[u8]) -> Self {
+        let (last_id, max_deleted_id) =
+            (StreamEntryId::from_prefix(&record[1..]), StreamEntryId::from_prefix(&record[1 + ID_BYTES..]));
         let mut numbers = &record[1 + 2 * ID_BYTES..];
-        Self { last, deleted, added: numbers.get_u64(), numbers: numbers.get_u64() }
+        Self { last_id, max_deleted_id, entries_added: numbers.get_u64(), last_number: numbers.get_u64() }
     }
 }
 
-impl<'a> Entry<'a> {
-    fn of(record: Item<'a>) -> Self {
-        Self { id: Id::of(&record.bytes()[1..]), record }
+impl<'a> StreamEntry<'a> {
+    fn from_record(record: ItemRef<'a>) -> Self {
+        Self { id: StreamEntryId::from_prefix(&record.bytes()[1..]), record }
     }
 
     /// Returns its fields and values, alternating.
-    pub fn fields(self) -> impl Iterator<Item = Item<'a>> {
+    pub(crate) fn fields(self) -> impl Iterator<Item = ItemRef<'a>> {
         let mut at = 1 + ID_BYTES;
         std::iter::from_fn(move || {
-            let text = (at < self.record.len()).then(|| text_at(self.record.bytes(), at))?;
+            let text = (at < self.record.len()).then(|| length_prefixed_range(self.record.bytes(), at))?;
             at = text.end;
-            Some(self.record.part(text))
+            Some(self.record.slice(text))
         })
     }
 
-    /// Returns it as a reply.
-    pub(crate) fn output(self) -> Output {
-        let fields = self.fields().map(|it| Output::Bytes(it.to_bytes())).collect();
-        Output::List(vec![self.id.output(), Output::List(fields)])
+    pub(crate) fn to_reply(self) -> CallReply {
+        let fields = self.fields().map(|it| CallReply::Bytes(it.to_bytes())).collect();
+        CallReply::List(vec![self.id.to_reply(), CallReply::List(fields)])
     }
 }
 
 impl Stream {
-    /// Returns all its records.
-    pub fn records(&self) -> &Sequence {
+    pub(crate) fn records(&self) -> &ItemSequence {
         &self.0
     }
 
-    /// Returns and clears the changed flag.
-    pub fn take_changed(&mut self) -> bool {
+    pub(crate) fn take_changed(&mut self) -> bool {
         self.0.take_changed()
     }
 
     /// Appends a record. Returns whether it is valid and in order.
-    pub fn load(&mut self, record: &[u8]) -> bool {
+    pub(crate) fn load_record(&mut self, record: &[u8]) -> bool {
         let last = self.0.len().checked_sub(1).and_then(|last| self.0.get(last));
-        let ascends = last.map_or(record.first() == Some(&HEAD), |last| last.bytes() < record);
-        let is_right = ascends && is_record(record);
+        let ascends = last.map_or(record.first() == Some(&METADATA), |last| last.bytes() < record);
+        let is_right = ascends && is_valid_record(record);
         if is_right {
-            self.0.add(record);
+            self.0.insert_sorted(record);
         }
         is_right
     }
 
-    /// Returns its metadata.
-    pub fn head(&self) -> Head {
-        self.0.get(0).map_or_else(Head::default, |head| Head::of(head.bytes()))
+    pub(crate) fn metadata(&self) -> StreamMetadata {
+        self.0.get(0).map_or_else(StreamMetadata::default, |head| StreamMetadata::decode(head.bytes()))
     }
 
-    pub(crate) fn set_head(&mut self, head: &Head) {
-        self.0.settle(&head.record(), 1);
+    pub(crate) fn set_metadata(&mut self, head: &StreamMetadata) {
+        self.0.upsert_sorted(&head.encode(), 1);
     }
 
-    /// Returns how many entries it has.
-    pub fn len(&self) -> usize {
-        self.all().len()
+    pub(crate) fn len(&self) -> usize {
+        self.entry_range().len()
     }
 
-    /// Whether it has none.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Returns the positions of its entries.
-    pub fn all(&self) -> Range<usize> {
-        self.0.find(&[ENTRY]).0..self.0.len()
+    pub(crate) fn entry_range(&self) -> Range<usize> {
+        self.0.search(&[ENTRY]).0..self.0.len()
     }
 
     /// Returns the positions of those with these ids.
-    pub fn between(&self, ids: &RangeInclusive<Id>) -> Range<usize> {
-        self.places(&[ENTRY], ids)
+    pub(crate) fn range_of_ids(&self, ids: &RangeInclusive<StreamEntryId>) -> Range<usize> {
+        self.prefix_id_range(&[ENTRY], ids)
     }
 
     /// Returns the positions of those after an id.
-    pub fn behind(&self, id: Id) -> Range<usize> {
+    pub(crate) fn range_after(&self, id: StreamEntryId) -> Range<usize> {
         let end = self.0.len();
-        id.next().map_or(end..end, |next| self.between(&(next..=Id::MAX)))
+        id.successor().map_or(end..end, |next| self.range_of_ids(&(next..=StreamEntryId::MAX)))
     }
 
     /// Returns the entries at these positions.
-    pub fn entries(&self, places: Range<usize>) -> impl ExactSizeIterator<Item = Entry<'_>> {
-        self.0.range(places).map(Entry::of)
+    pub(crate) fn entries(&self, places: Range<usize>) -> impl ExactSizeIterator<Item = StreamEntry<'_>> {
+        self.0.range(places).map(StreamEntry::from_record)
     }
 
-    /// Returns an entry.
-    pub fn entry(&self, id: Id) -> Option<Entry<'_>> {
-        self.0.find(&[&[ENTRY], &id.to_bytes()[..]].concat()).1.map(Entry::of)
+    pub(crate) fn entry(&self, id: StreamEntryId) -> Option<StreamEntry<'_>> {
+        self.0.search(&[&[ENTRY], &id.to_bytes()[..]].concat()).1.map(StreamEntry::from_record)
     }
 
-    /// Returns the first entry.
-    pub fn first(&self) -> Option<Entry<'_>> {
-        self.entries(self.all()).next()
+    pub(crate) fn first_entry(&self) -> Option<StreamEntry<'_>> {
+        self.entries(self.entry_range()).next()
     }
 
-    /// Returns entries as replies.
-    pub(crate) fn outputs<'a>(
-        entries: impl Iterator<Item = Entry<'a>>,
+    pub(crate) fn entries_reply<'a>(
+        entries: impl Iterator<Item = StreamEntry<'a>>,
         room: &mut ReplyBudget,
-    ) -> Result<Output, Failure> {
-        let entries = entries.map(|it| room.take(it.output(), INSTEAD));
-        Ok(Output::List(entries.collect::<Result<_, _>>()?))
+    ) -> Result<CallReply, Failure> {
+        let entries = entries.map(|it| room.charge_reply(it.to_reply(), TOO_LARGE_HINT));
+        Ok(CallReply::List(entries.collect::<Result<_, _>>()?))
     }
 
-    /// Sets its metadata.
-    pub fn set_counts(&mut self, last: Id, deleted: Id, added: u64) {
-        let head = Head { last, deleted, added, ..self.head() };
-        self.set_head(&head);
+    pub(crate) fn set_id_counters(
+        &mut self,
+        last_id: StreamEntryId,
+        max_deleted_id: StreamEntryId,
+        entries_added: u64,
+    ) {
+        let head = StreamMetadata { last_id, max_deleted_id, entries_added, ..self.metadata() };
+        self.set_metadata(&head);
     }
 
-    /// Appends an entry. It must [fit](fits).
-    pub fn add(&mut self, id: Id, fields: &[Bytes]) {
-        let head = self.head();
-        self.set_head(&Head { last: id, added: head.added.saturating_add(1), ..head });
-        self.0.add(&record_of(id, fields));
+    /// Appends an entry. It must [fit](entry_fits).
+    pub(crate) fn append_entry(&mut self, id: StreamEntryId, fields: &[Bytes]) {
+        let head = self.metadata();
+        self.set_metadata(&StreamMetadata { last_id: id, entries_added: head.entries_added.saturating_add(1), ..head });
+        self.0.insert_sorted(&encode_entry(id, fields));
     }
 
     /// Returns the positions of the records with `prefix`.
-    pub(crate) fn with(&self, prefix: &[u8]) -> Range<usize> {
+    pub(crate) fn prefix_range(&self, prefix: &[u8]) -> Range<usize> {
         let mut end = prefix.to_vec();
         while let Some(last) = end.pop() {
             if let Some(next) = last.checked_add(1) {
@@ -216,41 +204,39 @@ impl Stream {
                 break;
             }
         }
-        self.0.find(prefix).0..self.0.find(&end).0
+        self.0.search(prefix).0..self.0.search(&end).0
     }
 
     /// Returns the positions of the records with `prefix` followed by one of these ids.
-    fn places(&self, prefix: &[u8], ids: &RangeInclusive<Id>) -> Range<usize> {
-        let place = |id: Id| self.0.find(&[prefix, &id.to_bytes()].concat()).0;
+    fn prefix_id_range(&self, prefix: &[u8], ids: &RangeInclusive<StreamEntryId>) -> Range<usize> {
+        let place = |id: StreamEntryId| self.0.search(&[prefix, &id.to_bytes()].concat()).0;
         let start = place(*ids.start());
-        let end = ids.end().next().map_or_else(|| self.with(prefix).end, place);
+        let end = ids.end().successor().map_or_else(|| self.prefix_range(prefix).end, place);
         start..end.max(start)
     }
 }
 
 /// Whether an entry with these fields and values is within the size limit.
-pub fn fits(fields: &[Bytes]) -> bool {
+pub(crate) fn entry_fits(fields: &[Bytes]) -> bool {
     1 + ID_BYTES + fields.iter().map(|it| 4 + it.len()).sum::<usize>() <= limits::VALUE_BYTES_MAX
 }
 
-/// Returns an entry's record.
-fn record_of(id: Id, fields: &[Bytes]) -> Vec<u8> {
+fn encode_entry(id: StreamEntryId, fields: &[Bytes]) -> Vec<u8> {
     let bytes = fields.iter().map(|it| 4 + it.len()).sum::<usize>();
     let mut record = Vec::with_capacity(1 + ID_BYTES + bytes);
     record.put_u8(ENTRY);
     record.put_slice(&id.to_bytes());
-    fields.iter().for_each(|it| put_text(&mut record, it));
+    fields.iter().for_each(|it| put_length_prefixed(&mut record, it));
     record
 }
 
-/// Whether these bytes are a well-formed record.
-pub(crate) fn is_record(record: &[u8]) -> bool {
+pub(crate) fn is_valid_record(record: &[u8]) -> bool {
     /// Whether they are strings followed by this many bytes.
-    fn are_texts(mut bytes: &[u8], count: usize, behind: usize) -> bool {
+    fn has_valid_strings(mut bytes: &[u8], count: usize, behind: usize) -> bool {
         for _ in 0..count {
             let len = match bytes.first() {
                 Some(0..0x80) => 1 + usize::from(bytes[0]),
-                Some(_) if 4 <= bytes.len() => text_at(bytes, 0).end,
+                Some(_) if 4 <= bytes.len() => length_prefixed_range(bytes, 0).end,
                 _ => return false,
             };
             let Some(rest) = bytes.get(len..) else { return false };
@@ -263,12 +249,12 @@ pub(crate) fn is_record(record: &[u8]) -> bool {
     }
     let Some((kind, rest)) = record.split_first() else { return false };
     match *kind {
-        HEAD => rest.len() == 2 * ID_BYTES + 16,
-        GROUP => are_texts(rest, 1, 8 + ID_BYTES + 8),
-        CONSUMER => rest.get(8..).is_some_and(|rest| are_texts(rest, 1, 16)),
+        METADATA => rest.len() == 2 * ID_BYTES + 16,
+        GROUP => has_valid_strings(rest, 1, 8 + ID_BYTES + 8),
+        CONSUMER => rest.get(8..).is_some_and(|rest| has_valid_strings(rest, 1, 16)),
         PENDING => rest.len() == 8 + ID_BYTES + 24,
-        TAKEN => rest.len() == 8 + ID_BYTES,
-        ENTRY => rest.get(ID_BYTES..).is_some_and(|rest| are_texts(rest, usize::MAX, 0)),
+        CONSUMER_PENDING => rest.len() == 8 + ID_BYTES,
+        ENTRY => rest.get(ID_BYTES..).is_some_and(|rest| has_valid_strings(rest, usize::MAX, 0)),
         _ => false,
     }
 }

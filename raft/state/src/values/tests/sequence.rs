@@ -3,10 +3,10 @@
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::values::sequence::{Child, Item, LEAF_BYTES, Node, Sequence, WIDTH};
+use crate::values::sequence::{Child, FANOUT, ItemRef, ItemSequence, LEAF_BYTES, Node};
 
 /// Checks invariants 1 to 3 of a subtree. Returns how many entries it has, and how deep it is.
-fn check(node: &Node, is_root: bool) -> (usize, u32) {
+fn check_subtree(node: &Node, is_root: bool) -> (usize, u32) {
     match node {
         Node::Leaf(leaf) => {
             assert!(is_root || 0 < leaf.len(), "an empty leaf");
@@ -15,9 +15,9 @@ fn check(node: &Node, is_root: bool) -> (usize, u32) {
         }
         Node::Branch(children) => {
             let least = if is_root { 2 } else { 1 };
-            assert!((least..=WIDTH).contains(&children.len()), "{} children", children.len());
+            assert!((least..=FANOUT).contains(&children.len()), "{} children", children.len());
             let checked = children.iter().map(|Child { len, bytes, node, .. }| {
-                let (count, depth) = check(node, false);
+                let (count, depth) = check_subtree(node, false);
                 assert_eq!((count, node.totals().1), (*len, *bytes));
                 (count, depth)
             });
@@ -29,17 +29,17 @@ fn check(node: &Node, is_root: bool) -> (usize, u32) {
 }
 
 #[track_caller]
-fn check_all(sequence: &Sequence, expected: &[Vec<u8>]) {
-    assert_eq!(check(&sequence.root, true).0, expected.len());
+fn assert_sequence_eq(sequence: &ItemSequence, expected: &[Vec<u8>]) {
+    assert_eq!(check_subtree(&sequence.root, true).0, expected.len());
     assert_eq!(sequence.len(), expected.len());
     assert_eq!(sequence.bytes(), expected.iter().map(|it| it.len() as u64).sum::<u64>());
-    assert!(sequence.iter().map(Item::bytes).eq(expected.iter().map(|it| &it[..])));
-    let backwards = sequence.backwards().map(|(at, item)| (at, item.bytes()));
+    assert!(sequence.iter().map(ItemRef::bytes).eq(expected.iter().map(|it| &it[..])));
+    let backwards = sequence.iter_rev().map(|(at, item)| (at, item.bytes()));
     assert!(backwards.eq(expected.iter().map(|it| &it[..]).enumerate().rev()));
 }
 
 /// Mostly short ones, some that are nearly a leaf, and some that are larger.
-fn entry(random: &mut StdRng) -> Vec<u8> {
+fn random_entry(random: &mut StdRng) -> Vec<u8> {
     let len = match random.random_range(0..100) {
         0 => random.random_range(LEAF_BYTES..3 * LEAF_BYTES),
         1..4 => random.random_range(LEAF_BYTES / 3..LEAF_BYTES),
@@ -49,15 +49,15 @@ fn entry(random: &mut StdRng) -> Vec<u8> {
 }
 
 #[test]
-fn a_sequence_is_a_vector() {
-    let seed = crate::seed();
+fn sequence_matches_a_vec_model() {
+    let seed = crate::test_seed();
     println!("seed {seed}");
     let mut random = StdRng::seed_from_u64(seed);
-    let (mut sequence, mut expected) = (Sequence::default(), Vec::<Vec<u8>>::new());
+    let (mut sequence, mut expected) = (ItemSequence::default(), Vec::<Vec<u8>>::new());
     for round in 0..9 {
         let (clone, before) = (sequence.clone(), expected.clone());
         for _ in 0..1_500 {
-            let (len, new) = (expected.len(), entry(&mut random));
+            let (len, new) = (expected.len(), random_entry(&mut random));
             match random.random_range(0..100) {
                 // As queues do.
                 0..30 => {
@@ -88,43 +88,39 @@ fn a_sequence_is_a_vector() {
             }
             if !expected.is_empty() {
                 let at = random.random_range(0..expected.len());
-                assert_eq!(sequence.get(at).map(Item::bytes), Some(&expected[at][..]));
+                assert_eq!(sequence.get(at).map(ItemRef::bytes), Some(&expected[at][..]));
             }
         }
-        check_all(&sequence, &expected);
-        check_all(&clone, &before);
+        assert_sequence_eq(&sequence, &expected);
+        assert_sequence_eq(&clone, &before);
         for shortest in [3, 35, 2 * LEAF_BYTES, usize::MAX] {
             let (mut sequence, mut expected) = (sequence.clone(), expected.clone());
             sequence.retain(|item| shortest <= item.len());
             expected.retain(|item| shortest <= item.len());
-            check_all(&sequence, &expected);
+            assert_sequence_eq(&sequence, &expected);
         }
     }
     let half = expected.len() / 2;
     sequence.remove(0..half);
-    check_all(&sequence, &expected[half..]);
+    assert_sequence_eq(&sequence, &expected[half..]);
     sequence.remove(0..half + 1);
-    assert_eq!(sequence, Sequence::default());
+    assert_eq!(sequence, ItemSequence::default());
 }
 
-/// What is left after most was removed takes little room.
 #[test]
-fn a_sequence_that_shrank_is_joined() {
-    let mut sequence = Sequence::default();
+fn sequence_merges_leaves_after_removals() {
+    let mut sequence = ItemSequence::default();
     (0..40_000_u32).for_each(|number| sequence.push(&number.to_be_bytes()));
     for at in (0..40_000).rev().filter(|at| at % 50 != 0) {
         sequence.remove(at..at + 1);
     }
-    let leaves = leaves(&sequence.root);
-    assert!(
-        leaves <= 16 * usize::try_from(sequence.bytes()).expect("a few") / LEAF_BYTES + 1,
-        "{leaves} leaves"
-    );
+    let leaves = count_leaves(&sequence.root);
+    assert!(leaves <= 16 * usize::try_from(sequence.bytes()).expect("a few") / LEAF_BYTES + 1, "{leaves} leaves");
 }
 
-fn leaves(node: &Node) -> usize {
+fn count_leaves(node: &Node) -> usize {
     match node {
         Node::Leaf(_) => 1,
-        Node::Branch(children) => children.iter().map(|child| leaves(&child.node)).sum(),
+        Node::Branch(children) => children.iter().map(|child| count_leaves(&child.node)).sum(),
     }
 }

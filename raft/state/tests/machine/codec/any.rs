@@ -17,9 +17,7 @@ pub(crate) fn any_value() -> impl Strategy<Value = Value> {
 }
 
 /// Any condition; the revisions come from `revisions`.
-pub(crate) fn any_condition(
-    revisions: impl Strategy<Value = u64>,
-) -> impl Strategy<Value = Option<Predicate>> {
+pub(crate) fn any_condition(revisions: impl Strategy<Value = u64>) -> impl Strategy<Value = Option<Predicate>> {
     prop_oneof![
         6 => Just(None),
         1 => Just(Some(Predicate::Absent)),
@@ -33,17 +31,17 @@ pub(crate) fn any_condition(
 pub(crate) fn any_increment(
     keys: impl Strategy<Value = Key>,
     ttls: impl Strategy<Value = u64> + Clone,
-) -> impl Strategy<Value = Increment> {
+) -> impl Strategy<Value = IncrementCommand> {
     let number = || prop_oneof![4 => -5..6_i64, 1 => any::<i64>(), 1 => Just(i64::MAX)];
     let bound = || proptest::option::weighted(0.3, number());
-    let life = prop_oneof![
-        3 => Just(TtlPolicy::Kept),
-        2 => ttls.clone().prop_map(|ms| TtlPolicy::OfCreated(TtlMs(ms))),
-        2 => ttls.prop_map(|ms| TtlPolicy::Renewed(TtlMs(ms))),
+    let ttl_policy = prop_oneof![
+        3 => Just(IncrementTtlPolicy::Keep),
+        2 => ttls.clone().prop_map(|ms| IncrementTtlPolicy::OnCreate(TtlMs(ms))),
+        2 => ttls.prop_map(|ms| IncrementTtlPolicy::Renew(TtlMs(ms))),
     ];
-    (keys, number(), number(), bound(), bound(), life).prop_map(
-        |(key, by, initial, min, max, life)| Increment { key, by, initial, min, max, life },
-    )
+    (keys, number(), number(), bound(), bound(), ttl_policy).prop_map(|(key, by, initial, min, max, ttl_policy)| {
+        IncrementCommand { key, by, initial, min, max, ttl_policy }
+    })
 }
 
 /// Any transaction over these keys, which are of one slot.
@@ -61,7 +59,7 @@ pub(crate) fn any_transaction(
     ];
     let check = (keys.clone(), test).prop_map(|(key, predicate)| Condition { key, predicate });
     let ttl = proptest::option::of(ttls.clone().prop_map(TtlMs));
-    let value = prop_oneof![any_value(), (-9..9_i64).prop_map(|it| value(&it.to_string()))];
+    let value = prop_oneof![any_value(), (-9..9_i64).prop_map(|it| test_value(&it.to_string()))];
     let step = prop_oneof![
         3 => keys.clone().prop_map(KeyCommand::Get),
         3 => (keys.clone(), value, ttl).prop_map(|(key, value, ttl)| KeyCommand::Put { key, value, ttl }),
@@ -86,7 +84,7 @@ pub(crate) fn any_slots() -> impl Strategy<Value = Vec<RangeInclusive<Slot>>> {
     // Ascending numbers, taken in pairs; a gap of two between ranges.
     btree_set(0..Slot::COUNT / 2, 0..12).prop_map(|numbers| {
         let numbers: Vec<u16> = numbers.into_iter().map(|number| 2 * number).collect();
-        slots(&numbers.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect::<Vec<_>>())
+        slot_ranges(&numbers.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect::<Vec<_>>())
     })
 }
 
@@ -94,22 +92,16 @@ pub(super) fn any_text() -> impl Strategy<Value = String> {
     "[a-z0-9.:/-]{0,20}"
 }
 
-pub(super) fn any_addresses() -> impl Strategy<Value = Addresses> {
-    (any_text(), any_text()).prop_map(|(peer, http)| Addresses { peer, http })
+pub(super) fn any_addresses() -> impl Strategy<Value = NodeAddresses> {
+    (any_text(), any_text()).prop_map(|(peer, http)| NodeAddresses { peer, http })
 }
 
-pub(super) fn any_record() -> impl Strategy<Value = ShardRecord> {
-    let phase = prop_oneof![Just(Phase::Creating), Just(Phase::Active)];
+pub(super) fn any_shard_record() -> impl Strategy<Value = ShardRecord> {
+    let phase = prop_oneof![Just(GroupPhase::Creating), Just(GroupPhase::Active)];
     let replicas = vec(any::<u64>().prop_map(ReplicaId), 0..5);
-    (any::<u64>(), phase, replicas, any_slots(), any::<u64>()).prop_map(
-        |(group, phase, replicas, slots, epoch)| ShardRecord {
-            group: GroupId::from_bits(group),
-            phase,
-            replicas,
-            slots,
-            epoch: Epoch(epoch),
-        },
-    )
+    (any::<u64>(), phase, replicas, any_slots(), any::<u64>()).prop_map(|(group, phase, replicas, slots, epoch)| {
+        ShardRecord { group: GroupId::from_bits(group), phase, replicas, slots, epoch: MapEpoch(epoch) }
+    })
 }
 
 /// Any change of the map. Ids are few, so that changes collide.
@@ -118,45 +110,46 @@ pub(crate) fn any_meta_command() -> impl Strategy<Value = MetaCommand> {
     let shard = || (0..3_u32).prop_map(ShardId);
     prop_oneof![
         3 => any_fixed_meta_command(),
-        1 => (node(), any_text()).prop_map(|(node, zone)| MetaCommand::Zone { node, zone }),
+        1 => (node(), any_text()).prop_map(|(node, zone)| MetaCommand::SetZone { node, zone }),
         1 => node().prop_map(|node| MetaCommand::Joined { node }),
-        1 => any_policy().prop_map(MetaCommand::Evict),
+        1 => any_policy().prop_map(MetaCommand::SetEvictionPolicy),
         1 => (shard(), 0..9_u64, any::<bool>())
-            .prop_map(|(shard, number, made)| MetaCommand::Changed { shard, number, made }),
+            .prop_map(|(shard, number, completed)| MetaCommand::MembershipChanged { shard, number, completed }),
         4 => (0..9_u64, any_decision()).prop_map(|(at, decision)| MetaCommand::Decide {
-            at: Epoch(at),
+            at: MapEpoch(at),
             decision: Box::new(decision)
         }),
     ]
 }
 
-pub(super) fn any_decision() -> impl Strategy<Value = Decision> {
+pub(super) fn any_decision() -> impl Strategy<Value = MapDecision> {
     let node = || (0..5_u32).prop_map(NodeId);
     let shard = || (0..3_u32).prop_map(ShardId);
     prop_oneof![
-        (any_request(), any_text(), any::<u16>())
-            .prop_map(|(request, by, history_max)| Decision::Begin { request, by, history_max }),
-        (shard(), vec(node(), 0..4)).prop_map(|(shard, nodes)| Decision::Place { shard, nodes }),
-        shard().prop_map(|shard| Decision::TakeBack { shard }),
-        node().prop_map(|node| Decision::Forget { node }),
-        (0..9_u64, proptest::option::of(any_text())).prop_map(|(operation, failed)| {
-            Decision::End { operation: OperationId(operation), failed }
-        }),
+        (any_membership_request(), any_text(), any::<u16>())
+            .prop_map(|(request, requested_by, history_max)| MapDecision::Begin { request, requested_by, history_max }),
+        (shard(), vec(node(), 0..4)).prop_map(|(shard, nodes)| MapDecision::Place { shard, nodes }),
+        shard().prop_map(|shard| MapDecision::RollBack { shard }),
+        node().prop_map(|node| MapDecision::RemoveNode { node }),
+        (0..9_u64, proptest::option::of(any_text()))
+            .prop_map(|(operation, failed)| { MapDecision::End { operation: OperationId(operation), failed } }),
     ]
 }
 
-pub(super) fn any_request() -> impl Strategy<Value = Request> {
+pub(super) fn any_membership_request() -> impl Strategy<Value = MembershipRequest> {
     let node = || (0..5_u32).prop_map(NodeId);
     prop_oneof![
-        (any_addresses(), any_text())
-            .prop_map(|(addresses, zone)| Request::Add { addresses, zone }),
-        (node(), any_addresses(), any_text())
-            .prop_map(|(node, addresses, zone)| Request::Replace { node, addresses, zone }),
-        node().prop_map(|node| Request::Remove { node }),
-        node().prop_map(|node| Request::Drain { node }),
-        node().prop_map(|node| Request::Undrain { node }),
-        Just(Request::Pause),
-        Just(Request::Resume),
+        (any_addresses(), any_text()).prop_map(|(addresses, zone)| MembershipRequest::Add { addresses, zone }),
+        (node(), any_addresses(), any_text()).prop_map(|(node, addresses, zone)| MembershipRequest::Replace {
+            node,
+            addresses,
+            zone
+        }),
+        node().prop_map(|node| MembershipRequest::Remove { node }),
+        node().prop_map(|node| MembershipRequest::Drain { node }),
+        node().prop_map(|node| MembershipRequest::Undrain { node }),
+        Just(MembershipRequest::Pause),
+        Just(MembershipRequest::Resume),
     ]
 }
 
@@ -164,7 +157,7 @@ pub(super) fn any_request() -> impl Strategy<Value = Request> {
 pub(crate) fn any_fixed_meta_command() -> impl Strategy<Value = MetaCommand> {
     let group = || (0..4_u64, 1..3_u64).prop_map(|(shard, attempt)| shard << 32 | attempt);
     let nodes = btree_map((0..5_u32).prop_map(NodeId), any_addresses(), 0..5);
-    let shards = vec((group(), any_record()), 0..4).prop_map(|records| {
+    let shards = vec((group(), any_shard_record()), 0..4).prop_map(|records| {
         let grouped = |(group, record)| ShardRecord { group: GroupId::from_bits(group), ..record };
         let mut records: Vec<ShardRecord> = records.into_iter().map(grouped).collect();
         records.sort_by_key(|record| record.group.shard);
@@ -174,11 +167,11 @@ pub(crate) fn any_fixed_meta_command() -> impl Strategy<Value = MetaCommand> {
     prop_oneof![
         (any::<u128>(), nodes, shards).prop_map(|(cluster, nodes, shards)| {
             let (cluster, nodes) = (ClusterId(cluster), nodes.into_iter().collect());
-            MetaCommand::Bootstrap(Bootstrap { cluster, nodes, shards })
+            MetaCommand::Bootstrap(InitialClusterMap { cluster, nodes, shards })
         }),
         (group(), 0..3_u64).prop_map(|(group, epoch)| MetaCommand::Activate {
             group: GroupId::from_bits(group),
-            epoch: Epoch(epoch)
+            epoch: MapEpoch(epoch)
         }),
         ((0..5_u32).prop_map(NodeId), any_addresses())
             .prop_map(|(node, addresses)| MetaCommand::Announce { node, addresses }),
@@ -186,28 +179,26 @@ pub(crate) fn any_fixed_meta_command() -> impl Strategy<Value = MetaCommand> {
 }
 
 /// Returns a single command with its condition.
-pub(crate) fn single(command: KeyCommand, predicate: Option<Predicate>) -> Command {
-    Command::Write(WriteRequest::single(command, predicate))
+pub(crate) fn single_command(command: KeyCommand, predicate: Option<Predicate>) -> LogCommand {
+    LogCommand::Write(WriteRequest::single(command, predicate))
 }
 
-pub(super) fn any_command() -> impl Strategy<Value = Command> {
+pub(super) fn any_command() -> impl Strategy<Value = LogCommand> {
     let ttl = proptest::option::of((1..=limits::TTL_MS_MAX).prop_map(TtlMs));
     prop_oneof![
         (any_key(), any_value(), ttl, any_condition(any::<u64>()))
-            .prop_map(|(key, value, ttl, test)| single(KeyCommand::Put { key, value, ttl }, test)),
-        (any_key(), any_condition(any::<u64>()))
-            .prop_map(|(key, test)| single(KeyCommand::Delete(key), test)),
-        (any_slots(), any::<u64>())
-            .prop_map(|(slots, epoch)| Command::Own { slots, epoch: Epoch(epoch) }),
-        any_meta_command().prop_map(Command::Meta),
+            .prop_map(|(key, value, ttl, test)| single_command(KeyCommand::Put { key, value, ttl }, test)),
+        (any_key(), any_condition(any::<u64>())).prop_map(|(key, test)| single_command(KeyCommand::Delete(key), test)),
+        (any_slots(), any::<u64>()).prop_map(|(slots, epoch)| LogCommand::OwnSlots { slots, epoch: MapEpoch(epoch) }),
+        any_meta_command().prop_map(LogCommand::Meta),
         (any_increment(any_key(), 1..=limits::TTL_MS_MAX), any_condition(any::<u64>()))
-            .prop_map(|(increment, test)| single(KeyCommand::Increment(increment.into()), test)),
+            .prop_map(|(increment, test)| single_command(KeyCommand::Increment(increment.into()), test)),
         any_transaction(
-            "[a-z]{0,3}".prop_map(|name| key(&format!("{{t}}{name}"))).boxed(),
+            "[a-z]{0,3}".prop_map(|name| test_key(&format!("{{t}}{name}"))).boxed(),
             limits::TTL_MS_MAX,
             any::<u64>()
         )
-        .prop_map(Command::Write),
+        .prop_map(LogCommand::Write),
     ]
 }
 
@@ -221,45 +212,44 @@ pub(super) fn any_step_result() -> impl Strategy<Value = KeyResult> {
     prop_oneof![
         Just(KeyResult::Found(None)),
         got,
-        (any::<bool>(), deadline())
-            .prop_map(|(created, deadline)| KeyResult::Stored { created, deadline }),
+        (any::<bool>(), deadline()).prop_map(|(created, deadline)| KeyResult::Stored { created, deadline }),
         any::<bool>().prop_map(|existed| KeyResult::Deleted { existed }),
-        any_counted().prop_map(KeyResult::Incremented),
+        any_increment_outcome().prop_map(KeyResult::Incremented),
     ]
 }
 
-pub(super) fn any_uncounted() -> impl Strategy<Value = IncrementError> {
+pub(super) fn any_increment_error() -> impl Strategy<Value = IncrementError> {
     prop_oneof![
         Just(IncrementError::NotANumber),
-        any::<i64>().prop_map(|current| IncrementError::PastBound { current }),
+        any::<i64>().prop_map(|current| IncrementError::OutOfBounds { current }),
         any::<i64>().prop_map(|current| IncrementError::Overflow { current }),
     ]
 }
 
-pub(super) fn any_counted() -> impl Strategy<Value = IncrementResult> {
-    (any::<i64>(), any::<bool>(), any::<Option<u64>>()).prop_map(|(value, created, deadline)| {
-        IncrementResult { value, created, deadline: deadline.map(LogTime) }
+pub(super) fn any_increment_outcome() -> impl Strategy<Value = IncrementResult> {
+    (any::<i64>(), any::<bool>(), any::<Option<u64>>()).prop_map(|(value, created, deadline)| IncrementResult {
+        value,
+        created,
+        deadline: deadline.map(LogTime),
     })
 }
 
-fn any_policy() -> impl Strategy<Value = Policy> {
-    proptest::sample::select(Policy::ALL.to_vec())
+fn any_policy() -> impl Strategy<Value = EvictionPolicy> {
+    proptest::sample::select(EvictionPolicy::ALL.to_vec())
 }
 
-pub(super) fn any_entry() -> impl Strategy<Value = Entry> {
-    let eviction = (
-        any_policy(),
-        any::<u64>(),
-        any::<u32>(),
-        vec(any::<u32>(), 0..4),
-        vec(any::<(u8, u32)>(), 0..3),
-    );
-    let eviction = eviction.prop_map(|(policy, bytes_max, keys_max, reads, namespace_reads)| {
-        Eviction { policy, bytes_max, keys_max, reads, namespace_reads }
+pub(super) fn any_entry() -> impl Strategy<Value = CommandEntry> {
+    let eviction = (any_policy(), any::<u64>(), any::<u32>(), vec(any::<u32>(), 0..4), vec(any::<(u8, u32)>(), 0..3));
+    let eviction = eviction.prop_map(|(policy, bytes_max, keys_max, reads, namespace_reads)| EvictionDirective {
+        policy,
+        bytes_max,
+        keys_max,
+        reads,
+        namespace_reads,
     });
     let eviction = proptest::option::of(eviction);
     (any::<u64>(), any::<u32>(), eviction, vec(any_command(), 0..6)).prop_map(
-        |(stamp, expired_max, eviction, commands)| Entry {
+        |(stamp, expired_max, eviction, commands)| CommandEntry {
             stamp: LogTime(stamp),
             expired_max,
             eviction,
@@ -269,31 +259,27 @@ pub(super) fn any_entry() -> impl Strategy<Value = Entry> {
 }
 
 /// Any result of a single command or a transaction, with its mode.
-pub(super) fn any_result() -> impl Strategy<Value = (WriteResult, RequestMode)> {
+pub(super) fn any_write_result() -> impl Strategy<Value = (WriteResult, RequestMode)> {
     let deadline = || proptest::option::of((NOW.0 + 1..=u64::MAX).prop_map(LogTime));
     let ran = prop_oneof![
-        (any::<bool>(), deadline())
-            .prop_map(|(created, deadline)| KeyResult::Stored { created, deadline }),
+        (any::<bool>(), deadline()).prop_map(|(created, deadline)| KeyResult::Stored { created, deadline }),
         any::<bool>().prop_map(|existed| KeyResult::Deleted { existed }),
-        (any_counted(), deadline()).prop_map(|(sum, deadline)| KeyResult::Incremented(
-            IncrementResult { deadline, ..sum }
-        )),
+        (any_increment_outcome(), deadline())
+            .prop_map(|(sum, deadline)| KeyResult::Incremented(IncrementResult { deadline, ..sum })),
     ];
     let single = prop_oneof![
         3 => ran.prop_map(|result| WriteResult::executed([result])),
         1 => any::<Option<u64>>()
             .prop_map(|current| WriteResult::ConditionFailed { current: current.map(Revision) }),
-        1 => any_uncounted().prop_map(not_incremented),
+        1 => any_increment_error().prop_map(failed_increment_result),
     ];
     let transacted = prop_oneof![
-        (any::<bool>(), any::<bool>(), vec(any_step_result(), 0..4)).prop_map(
-            |(succeeded, changed, results)| {
-                WriteResult::Executed { succeeded, changed, results: results.into() }
-            }
-        ),
-        (any::<bool>(), any::<u16>(), proptest::option::of(any_uncounted())).prop_map(
+        (any::<bool>(), any::<bool>(), vec(any_step_result(), 0..4)).prop_map(|(succeeded, changed, results)| {
+            WriteResult::Executed { succeeded, changed, results: results.into() }
+        }),
+        (any::<bool>(), any::<u16>(), proptest::option::of(any_increment_error())).prop_map(
             |(succeeded, index, error)| {
-                let reason = error.map_or(AbortReason::TooMuchFound, AbortReason::Increment);
+                let reason = error.map_or(AbortReason::ReadTooLarge, AbortReason::Increment);
                 WriteResult::Aborted { succeeded, index, reason }
             }
         ),

@@ -6,36 +6,31 @@ use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use steadfast_codec::types::{
-    ClusterId, Epoch, GroupId, Key, LogTime, NodeId, OperationId, ReplicaId, Revision, ShardId,
-    Slot, TtlMs, Value,
+    ClusterId, GroupId, Key, LogTime, MapEpoch, NodeId, OperationId, ReplicaId, Revision, ShardId, Slot, TtlMs, Value,
 };
 use steadfast_codec::{Decode, DecodeError, Encode, limits};
 use steadfast_state::entry::codec::*;
-use steadfast_state::entry::eviction::{Eviction, Policy};
-use steadfast_state::entry::increment::{Increment, IncrementError, IncrementResult, TtlPolicy};
-use steadfast_state::entry::membership::{Addresses, Decision, Request};
-use steadfast_state::entry::meta::{Bootstrap, MetaCommand, Phase, ShardRecord};
-use steadfast_state::entry::reply::{
-    AbortReason, CommandResult, KeyResult, Reply, VersionedValue, WriteResult,
-};
-use steadfast_state::entry::request::{
-    Condition, KeyCommand, Predicate, RequestMode, WriteRequest,
-};
-use steadfast_state::entry::{Command, Entry};
+use steadfast_state::entry::eviction::{EvictionDirective, EvictionPolicy};
+use steadfast_state::entry::increment::{IncrementCommand, IncrementError, IncrementResult, IncrementTtlPolicy};
+use steadfast_state::entry::membership::{MapDecision, MembershipRequest, NodeAddresses};
+use steadfast_state::entry::meta::{GroupPhase, InitialClusterMap, MetaCommand, ShardRecord};
+use steadfast_state::entry::reply::{AbortReason, CommandReply, CommandResult, KeyResult, VersionedValue, WriteResult};
+use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, RequestMode, WriteRequest};
+use steadfast_state::entry::{CommandEntry, LogCommand};
 
-use self::any::{any_entry, any_result};
+use self::any::{any_entry, any_write_result};
 
 pub(crate) mod any;
 
-pub(crate) fn key(text: &str) -> Key {
+pub(crate) fn test_key(text: &str) -> Key {
     Key::try_from(Bytes::copy_from_slice(text.as_bytes())).expect("a short key")
 }
 
-pub(crate) fn value(text: &str) -> Value {
+pub(crate) fn test_value(text: &str) -> Value {
     Value::try_from(Bytes::copy_from_slice(text.as_bytes())).expect("a short value")
 }
 
-pub(crate) fn slots(ranges: &[(u16, u16)]) -> Vec<RangeInclusive<Slot>> {
+pub(crate) fn slot_ranges(ranges: &[(u16, u16)]) -> Vec<RangeInclusive<Slot>> {
     let slot = |number| Slot::new(number).expect("a slot");
     ranges.iter().map(|(first, last)| slot(*first)..=slot(*last)).collect()
 }
@@ -47,50 +42,48 @@ pub(crate) fn unhex(text: &str) -> Bytes {
     digits.chunks(2).map(|pair| u8::try_from(pair[0] << 4 | pair[1]).unwrap()).collect()
 }
 
-fn encoded(command: &Command) -> Bytes {
+fn encode_command(command: &LogCommand) -> Bytes {
     command.to_bytes()
 }
 
 #[track_caller]
-fn check_command(command: &Command, golden: &str) {
-    assert_eq!(encoded(command), unhex(golden));
-    assert_eq!(Command::get(&mut unhex(golden)).as_ref(), Ok(command));
+fn assert_command_bytes(command: &LogCommand, golden: &str) {
+    assert_eq!(encode_command(command), unhex(golden));
+    assert_eq!(LogCommand::get(&mut unhex(golden)).as_ref(), Ok(command));
     assert_eq!(command_bytes(command), unhex(golden).len());
 }
 
 const NOW: LogTime = LogTime(9);
 
-fn result_bytes(result: &WriteResult, mode: &RequestMode) -> Bytes {
+fn encode_result(result: &WriteResult, mode: &RequestMode) -> Bytes {
     let mut out = BytesMut::new();
-    put_result(result, mode, (Revision(7), NOW), &mut out);
+    encode_write_result(result, mode, (Revision(7), NOW), &mut out);
     out.freeze()
 }
 
 /// Checks that a result survives the wire, whole or not at all.
 #[track_caller]
 pub(crate) fn check_round_trip(result: &WriteResult, mode: &RequestMode) {
-    let mut bytes = result_bytes(result, mode);
-    assert!((0..bytes.len()).all(|len| get_result(&mut bytes.slice(..len), NOW).is_err()));
-    assert_eq!(get_result(&mut bytes, NOW).as_ref(), Ok(result));
+    let mut bytes = encode_result(result, mode);
+    assert!((0..bytes.len()).all(|len| decode_write_result(&mut bytes.slice(..len), NOW).is_err()));
+    assert_eq!(decode_write_result(&mut bytes, NOW).as_ref(), Ok(result));
     assert!(bytes.is_empty());
 }
 
 /// Returns a reply as 0.1 and 0.2 encoded it. It never leaves a node so, but the digests of their logs are over it.
-pub(crate) fn reply_bytes(reply: &Reply, mode: &RequestMode) -> Bytes {
+pub(crate) fn encode_legacy_reply(reply: &CommandReply, mode: &RequestMode) -> Bytes {
     let result = match &reply.result {
         CommandResult::WrongShard { epoch } => (4_u8, epoch).to_bytes(),
         CommandResult::Owned { epoch } => (5_u8, epoch).to_bytes(),
         CommandResult::Meta { version, changed } => (6_u8, version, changed).to_bytes(),
         CommandResult::OverLimit(violation) => (12_u8, violation).to_bytes(),
         CommandResult::Write(result) => match (mode, result.results()) {
-            (RequestMode::Single, [KeyResult::Stored { created, deadline }]) => {
-                (1_u8, created, deadline).to_bytes()
-            }
+            (RequestMode::Single, [KeyResult::Stored { created, deadline }]) => (1_u8, created, deadline).to_bytes(),
             (RequestMode::Single, [KeyResult::Deleted { existed }]) => (2_u8, existed).to_bytes(),
             (RequestMode::Single, [KeyResult::Incremented(sum)]) => (7_u8, sum).to_bytes(),
             // As on the wire, but for the tag.
             _ => {
-                let mut bytes = result_bytes(result, mode).to_vec();
+                let mut bytes = encode_result(result, mode).to_vec();
                 bytes[0] += if bytes[0] == 3 { 0 } else { 3 };
                 bytes.into()
             }
@@ -100,70 +93,63 @@ pub(crate) fn reply_bytes(reply: &Reply, mode: &RequestMode) -> Bytes {
 }
 
 fn transaction_mode() -> RequestMode {
-    RequestMode::Transaction { otherwise: Vec::new(), found_bytes_max: 0 }
+    RequestMode::Transaction { otherwise: Vec::new(), read_bytes_max: 0 }
 }
 
-fn put(ttl: Option<u64>, predicate: Option<Predicate>) -> Command {
-    let put = KeyCommand::Put { key: key("k"), value: value("vw"), ttl: ttl.map(TtlMs) };
-    Command::Write(WriteRequest::single(put, predicate))
+fn put_command(ttl: Option<u64>, predicate: Option<Predicate>) -> LogCommand {
+    let put = KeyCommand::Put { key: test_key("k"), value: test_value("vw"), ttl: ttl.map(TtlMs) };
+    LogCommand::Write(WriteRequest::single(put, predicate))
 }
 
-fn delete(predicate: Option<Predicate>) -> Command {
-    Command::Write(WriteRequest::single(KeyCommand::Delete(key("k")), predicate))
+fn delete_command(predicate: Option<Predicate>) -> LogCommand {
+    LogCommand::Write(WriteRequest::single(KeyCommand::Delete(test_key("k")), predicate))
 }
 
 // These bytes are on users' disks. If one of them changes, add a version; never edit it.
 
 #[test]
-fn put_v1() {
-    check_command(&put(None, None), "01 00 00 0001 6b 00000002 7677");
-    check_command(&put(Some(60_000), None), "01 00 01 000000000000ea60 0001 6b 00000002 7677");
+fn put_v1_matches_golden_bytes() {
+    assert_command_bytes(&put_command(None, None), "01 00 00 0001 6b 00000002 7677");
+    assert_command_bytes(&put_command(Some(60_000), None), "01 00 01 000000000000ea60 0001 6b 00000002 7677");
 }
 
 #[test]
-fn delete_v1() {
-    check_command(&delete(None), "02 00 0001 6b");
+fn delete_v1_matches_golden_bytes() {
+    assert_command_bytes(&delete_command(None), "02 00 0001 6b");
 }
 
 #[test]
-fn own_v1() {
-    let own = |ranges| Command::Own { slots: slots(ranges), epoch: Epoch(1) };
-    check_command(&own(&[]), "03 0000000000000001 0000");
-    check_command(
-        &own(&[(0, 5460), (16383, 16383)]),
-        "03 0000000000000001 0002 0000 1554 3fff 3fff",
-    );
+fn own_slots_v1_matches_golden_bytes() {
+    let own = |ranges| LogCommand::OwnSlots { slots: slot_ranges(ranges), epoch: MapEpoch(1) };
+    assert_command_bytes(&own(&[]), "03 0000000000000001 0000");
+    assert_command_bytes(&own(&[(0, 5460), (16383, 16383)]), "03 0000000000000001 0002 0000 1554 3fff 3fff");
 }
 
 #[test]
-fn conditions_v1() {
-    check_command(&delete(Some(Predicate::Absent)), "02 01 0001 6b");
-    check_command(&delete(Some(Predicate::Present)), "02 02 0001 6b");
-    check_command(
-        &delete(Some(Predicate::RevisionIs(Revision(7)))),
-        "02 03 0000000000000007 0001 6b",
-    );
-    check_command(&put(None, Some(Predicate::Absent)), "01 01 00 0001 6b 00000002 7677");
+fn conditions_v1_match_golden_bytes() {
+    assert_command_bytes(&delete_command(Some(Predicate::Absent)), "02 01 0001 6b");
+    assert_command_bytes(&delete_command(Some(Predicate::Present)), "02 02 0001 6b");
+    assert_command_bytes(&delete_command(Some(Predicate::RevisionIs(Revision(7)))), "02 03 0000000000000007 0001 6b");
+    assert_command_bytes(&put_command(None, Some(Predicate::Absent)), "01 01 00 0001 6b 00000002 7677");
 }
 
 #[test]
-fn meta_v1() {
-    let addresses =
-        |peer: &str, http: &str| Addresses { peer: peer.to_owned(), http: http.to_owned() };
-    let group = GroupId::first(ShardId(1));
+fn meta_commands_v1_match_golden_bytes() {
+    let addresses = |peer: &str, http: &str| NodeAddresses { peer: peer.to_owned(), http: http.to_owned() };
+    let group = GroupId::first_attempt(ShardId(1));
     let record = ShardRecord {
         group,
-        phase: Phase::Creating,
+        phase: GroupPhase::Creating,
         replicas: vec![ReplicaId::new(NodeId(2), 1), ReplicaId::new(NodeId(1), 1)],
-        slots: slots(&[(0, 16383)]),
-        epoch: Epoch(3),
+        slots: slot_ranges(&[(0, 16383)]),
+        epoch: MapEpoch(3),
     };
-    let active = ShardRecord { phase: Phase::Active, ..record.clone() };
+    let active = ShardRecord { phase: GroupPhase::Active, ..record.clone() };
     let nodes = vec![(NodeId(1), addresses("a", "")), (NodeId(2), addresses("b", "c"))];
-    let meta = GroupId::first(ShardId(0));
+    let meta = GroupId::first_attempt(ShardId(0));
     let shards = vec![ShardRecord { group: meta, slots: vec![], ..active }, record];
-    check_command(
-        &Command::Meta(MetaCommand::Bootstrap(Bootstrap { cluster: ClusterId(7), nodes, shards })),
+    assert_command_bytes(
+        &LogCommand::Meta(MetaCommand::Bootstrap(InitialClusterMap { cluster: ClusterId(7), nodes, shards })),
         "04 01 00000000000000000000000000000007
          0002 00000001 0001 61 0000 00000002 0001 62 0001 63
          0002
@@ -171,96 +157,99 @@ fn meta_v1() {
          0000000100000001 00 0000000000000003 0002 0000000200000001 0000000100000001
          0001 0000 3fff",
     );
-    check_command(
-        &Command::Meta(MetaCommand::Activate { group, epoch: Epoch(3) }),
+    assert_command_bytes(
+        &LogCommand::Meta(MetaCommand::Activate { group, epoch: MapEpoch(3) }),
         "04 02 0000000100000001 0000000000000003",
     );
     let announce = MetaCommand::Announce { node: NodeId(2), addresses: addresses("b", "c") };
-    check_command(&Command::Meta(announce), "04 03 00000002 0001 62 0001 63");
+    assert_command_bytes(&LogCommand::Meta(announce), "04 03 00000002 0001 62 0001 63");
 }
 
 #[test]
-fn membership_v1() {
-    let check = |command: MetaCommand, hex: &str| check_command(&Command::Meta(command), hex);
-    check(MetaCommand::Zone { node: NodeId(2), zone: "z".into() }, "04 04 00000002 0001 7a");
+fn membership_v1_matches_golden_bytes() {
+    let check = |command: MetaCommand, hex: &str| assert_command_bytes(&LogCommand::Meta(command), hex);
+    check(MetaCommand::SetZone { node: NodeId(2), zone: "z".into() }, "04 04 00000002 0001 7a");
     check(MetaCommand::Joined { node: NodeId(2) }, "04 05 00000002");
-    let changed = MetaCommand::Changed { shard: ShardId(3), number: 9, made: true };
+    let changed = MetaCommand::MembershipChanged { shard: ShardId(3), number: 9, completed: true };
     check(changed, "04 06 00000003 0000000000000009 01");
 
-    let decide = |decision: Decision, hex: &str| {
-        let command = MetaCommand::Decide { at: Epoch(5), decision: Box::new(decision) };
+    let decide = |decision: MapDecision, hex: &str| {
+        let command = MetaCommand::Decide { at: MapEpoch(5), decision: Box::new(decision) };
         check(command, &format!("04 07 0000000000000005 {hex}"));
     };
     let nodes = vec![NodeId(2), NodeId(1)];
-    decide(Decision::Place { shard: ShardId(3), nodes }, "02 00000003 0002 00000002 00000001");
-    decide(Decision::TakeBack { shard: ShardId(3) }, "03 00000003");
-    decide(Decision::Forget { node: NodeId(2) }, "04 00000002");
-    let end = |failed| Decision::End { operation: OperationId(7), failed };
+    decide(MapDecision::Place { shard: ShardId(3), nodes }, "02 00000003 0002 00000002 00000001");
+    decide(MapDecision::RollBack { shard: ShardId(3) }, "03 00000003");
+    decide(MapDecision::RemoveNode { node: NodeId(2) }, "04 00000002");
+    let end = |failed| MapDecision::End { operation: OperationId(7), failed };
     decide(end(None), "05 0000000000000007 00");
     decide(end(Some("no".into())), "05 0000000000000007 01 0002 6e6f");
 
-    let begin = |request: Request, hex: &str| {
-        let decision = Decision::Begin { request, by: "me".into(), history_max: 4 };
+    let begin = |request: MembershipRequest, hex: &str| {
+        let decision = MapDecision::Begin { request, requested_by: "me".into(), history_max: 4 };
         decide(decision, &format!("01 0002 6d65 0004 {hex}"));
     };
-    let addresses = || Addresses { peer: "a".into(), http: "b".into() };
+    let addresses = || NodeAddresses { peer: "a".into(), http: "b".into() };
     let (node, zone) = (NodeId(2), || "z".to_owned());
-    begin(Request::Add { addresses: addresses(), zone: zone() }, "01 0001 61 0001 62 0001 7a");
-    let replace = Request::Replace { node, addresses: addresses(), zone: zone() };
+    begin(MembershipRequest::Add { addresses: addresses(), zone: zone() }, "01 0001 61 0001 62 0001 7a");
+    let replace = MembershipRequest::Replace { node, addresses: addresses(), zone: zone() };
     begin(replace, "02 00000002 0001 61 0001 62 0001 7a");
-    begin(Request::Remove { node }, "03 00000002");
-    begin(Request::Drain { node }, "04 00000002");
-    begin(Request::Undrain { node }, "05 00000002");
-    begin(Request::Pause, "06");
-    begin(Request::Resume, "07");
+    begin(MembershipRequest::Remove { node }, "03 00000002");
+    begin(MembershipRequest::Drain { node }, "04 00000002");
+    begin(MembershipRequest::Undrain { node }, "05 00000002");
+    begin(MembershipRequest::Pause, "06");
+    begin(MembershipRequest::Resume, "07");
 }
 
 #[test]
-fn increment_v1() {
-    let increment = |min, max, life| {
-        let increment = Box::new(Increment { key: key("k"), by: -2, initial: 1, min, max, life });
-        Command::Write(WriteRequest::single(
-            KeyCommand::Increment(increment),
-            Some(Predicate::Present),
-        ))
+fn increment_v1_matches_golden_bytes() {
+    let increment = |min, max, ttl_policy| {
+        let increment = Box::new(IncrementCommand { key: test_key("k"), by: -2, initial: 1, min, max, ttl_policy });
+        LogCommand::Write(WriteRequest::single(KeyCommand::Increment(increment), Some(Predicate::Present)))
     };
-    check_command(
-        &increment(None, None, TtlPolicy::Kept),
+    assert_command_bytes(
+        &increment(None, None, IncrementTtlPolicy::Keep),
         "05 02 0001 6b fffffffffffffffe 0000000000000001 00 00 00",
     );
-    check_command(
-        &increment(Some(-1), None, TtlPolicy::OfCreated(TtlMs(3))),
+    assert_command_bytes(
+        &increment(Some(-1), None, IncrementTtlPolicy::OnCreate(TtlMs(3))),
         "05 02 0001 6b fffffffffffffffe 0000000000000001 01 ffffffffffffffff 00
          01 0000000000000003",
     );
-    check_command(
-        &increment(None, Some(4), TtlPolicy::Renewed(TtlMs(3))),
+    assert_command_bytes(
+        &increment(None, Some(4), IncrementTtlPolicy::Renew(TtlMs(3))),
         "05 02 0001 6b fffffffffffffffe 0000000000000001 00 01 0000000000000004
          02 0000000000000003",
     );
 }
 
 #[test]
-fn transaction_v1() {
-    let check = |predicate| Condition { key: key("k"), predicate };
-    let increment =
-        Increment { key: key("k"), by: 1, initial: 0, min: None, max: None, life: TtlPolicy::Kept };
+fn transaction_v1_matches_golden_bytes() {
+    let check = |predicate| Condition { key: test_key("k"), predicate };
+    let increment = IncrementCommand {
+        key: test_key("k"),
+        by: 1,
+        initial: 0,
+        min: None,
+        max: None,
+        ttl_policy: IncrementTtlPolicy::Keep,
+    };
     let transaction = WriteRequest::transaction(
         vec![
             check(Predicate::Absent),
             check(Predicate::Present),
             check(Predicate::RevisionIs(Revision(7))),
-            check(Predicate::ValueIs(value("v"))),
+            check(Predicate::ValueIs(test_value("v"))),
         ],
         vec![
-            KeyCommand::Get(key("k")),
-            KeyCommand::Put { key: key("k"), value: value("v"), ttl: Some(TtlMs(3)) },
+            KeyCommand::Get(test_key("k")),
+            KeyCommand::Put { key: test_key("k"), value: test_value("v"), ttl: Some(TtlMs(3)) },
         ],
-        vec![KeyCommand::Delete(key("k")), KeyCommand::Increment(increment.into())],
+        vec![KeyCommand::Delete(test_key("k")), KeyCommand::Increment(increment.into())],
         5,
     );
-    check_command(
-        &Command::Write(transaction),
+    assert_command_bytes(
+        &LogCommand::Write(transaction),
         "06 00000005
          0004 01 0001 6b 02 0001 6b 03 0000000000000007 0001 6b 04 00000001 76 0001 6b
          0002 01 0001 6b 02 01 0000000000000003 0001 6b 00000001 76
@@ -269,65 +258,61 @@ fn transaction_v1() {
 }
 
 #[test]
-fn entry_v1() {
-    let commands = vec![put(None, None), delete(None)];
-    let entry =
-        Entry { stamp: LogTime(1_700_000_000_000), expired_max: 256, eviction: None, commands };
+fn entry_v1_matches_golden_bytes() {
+    let commands = vec![put_command(None, None), delete_command(None)];
+    let entry = CommandEntry { stamp: LogTime(1_700_000_000_000), expired_max: 256, eviction: None, commands };
     let golden = unhex(
         "01 0000018bcfe56800 00000100 0002
          01 00 00 0001 6b 00000002 7677
          02 00 0001 6b",
     );
-    assert_eq!(encode(&entry), golden);
-    assert_eq!(decode(&golden), Ok(entry));
+    assert_eq!(encode_entry(&entry), golden);
+    assert_eq!(decode_entry(&golden), Ok(entry));
 
-    let tick = Entry { stamp: LogTime(1), expired_max: 2, eviction: None, commands: vec![] };
+    let tick = CommandEntry { stamp: LogTime(1), expired_max: 2, eviction: None, commands: vec![] };
     let golden = unhex("01 0000000000000001 00000002 0000");
     assert_eq!(golden.len(), ENTRY_HEADER_BYTES);
-    assert_eq!(encode(&tick), golden);
-    assert_eq!(decode(&golden), Ok(tick));
+    assert_eq!(encode_entry(&tick), golden);
+    assert_eq!(decode_entry(&golden), Ok(tick));
 }
 
 #[test]
-fn entry_v2() {
-    let eviction = Eviction {
-        policy: Policy::VolatileLfu,
+fn entry_v2_matches_golden_bytes() {
+    let eviction = EvictionDirective {
+        policy: EvictionPolicy::VolatileLfu,
         bytes_max: 9,
         keys_max: 7,
         reads: vec![1, 0xff],
         namespace_reads: vec![],
     };
-    let commands = vec![delete(None)];
+    let commands = vec![delete_command(None)];
     let eviction = Some(eviction);
-    let entry = Entry { stamp: LogTime(1), expired_max: 2, eviction, commands };
+    let entry = CommandEntry { stamp: LogTime(1), expired_max: 2, eviction, commands };
     let golden = unhex(
         "02 0000000000000001 00000002
          02 0000000000000009 00000007 0002 00000001 000000ff
          0001 02 00 0001 6b",
     );
-    assert_eq!(encode(&entry), golden);
-    assert_eq!(decode(&golden), Ok(entry));
+    assert_eq!(encode_entry(&entry), golden);
+    assert_eq!(decode_entry(&golden), Ok(entry));
 }
 
 #[test]
-fn entry_v3() {
+fn entry_v3_matches_golden_bytes() {
     let head = "03 0000000000000001 00000002 00 0000000000000009 00000007 0000";
     let golden = unhex(&format!("{head} 0001 05 000000ff 0000"));
-    let entry = decode(&golden).unwrap();
-    assert_eq!(encode(&entry), golden);
+    let entry = decode_entry(&golden).unwrap();
+    assert_eq!(encode_entry(&entry), golden);
     assert_eq!(entry.eviction.unwrap().namespace_reads, [(5, 0xff)]);
-    check_refused(
-        &format!("{head} 0000 0000"),
-        DecodeError::OutOfBounds { what: "number of reads" },
-    );
+    assert_decode_error(&format!("{head} 0000 0000"), DecodeError::OutOfBounds { what: "number of reads" });
 }
 
 #[test]
-fn replies_v1() {
+fn replies_v1_match_golden_bytes() {
     let check = |mode: &RequestMode, result, golden: &str| {
-        let reply = Reply { result, applied: Revision(7), log_time: NOW };
+        let reply = CommandReply { result, applied: Revision(7), log_time: NOW };
         let golden = unhex(&format!("{golden} 0000000000000007 0000000000000009"));
-        assert_eq!(reply_bytes(&reply, mode), golden);
+        assert_eq!(encode_legacy_reply(&reply, mode), golden);
     };
     let single = |result, golden| check(&RequestMode::Single, CommandResult::Write(result), golden);
     let ran = |result, golden| single(WriteResult::executed([result]), golden);
@@ -339,15 +324,15 @@ fn replies_v1() {
     single(WriteResult::ConditionFailed { current: None }, "03 00");
     single(WriteResult::ConditionFailed { current: Some(Revision(4)) }, "03 01 0000000000000004");
     let other = |result, golden| check(&RequestMode::Single, result, golden);
-    other(CommandResult::WrongShard { epoch: Epoch(5) }, "04 0000000000000005");
-    other(CommandResult::Owned { epoch: Epoch(6) }, "05 0000000000000006");
-    other(CommandResult::Meta { version: Epoch(6), changed: true }, "06 0000000000000006 01");
+    other(CommandResult::WrongShard { epoch: MapEpoch(5) }, "04 0000000000000005");
+    other(CommandResult::Owned { epoch: MapEpoch(6) }, "05 0000000000000006");
+    other(CommandResult::Meta { version: MapEpoch(6), changed: true }, "06 0000000000000006 01");
     let sum = KeyResult::Incremented(IncrementResult { value: -2, created: true, deadline });
     ran(sum.clone(), "07 fffffffffffffffe 01 01 0000000000000003");
-    single(not_incremented(IncrementError::NotANumber), "08 01");
-    single(not_incremented(IncrementError::PastBound { current: 4 }), "08 02 0000000000000004");
-    single(not_incremented(IncrementError::Overflow { current: 4 }), "08 03 0000000000000004");
-    let got = VersionedValue { value: value("v"), revision: Revision(4), deadline };
+    single(failed_increment_result(IncrementError::NotANumber), "08 01");
+    single(failed_increment_result(IncrementError::OutOfBounds { current: 4 }), "08 02 0000000000000004");
+    single(failed_increment_result(IncrementError::Overflow { current: 4 }), "08 03 0000000000000004");
+    let got = VersionedValue { value: test_value("v"), revision: Revision(4), deadline };
     let results = vec![
         KeyResult::Found(Some(got)),
         KeyResult::Found(None),
@@ -355,8 +340,7 @@ fn replies_v1() {
         KeyResult::Deleted { existed: true },
         sum,
     ];
-    let transacted =
-        |result, golden| check(&transaction_mode(), CommandResult::Write(result), golden);
+    let transacted = |result, golden| check(&transaction_mode(), CommandResult::Write(result), golden);
     transacted(
         WriteResult::Executed { succeeded: true, changed: true, results: results.into() },
         "09 01 01 0005
@@ -364,57 +348,54 @@ fn replies_v1() {
          01 00 02 01 00 03 01 04 fffffffffffffffe 01 01 0000000000000003",
     );
     let aborted = |reason| WriteResult::Aborted { succeeded: false, index: 2, reason };
-    transacted(aborted(AbortReason::TooMuchFound), "0a 00 0002 02");
+    transacted(aborted(AbortReason::ReadTooLarge), "0a 00 0002 02");
     transacted(aborted(IncrementError::NotANumber.into()), "0a 00 0002 01 01");
 }
 
-fn not_incremented(error: IncrementError) -> WriteResult {
+fn failed_increment_result(error: IncrementError) -> WriteResult {
     WriteResult::Aborted { succeeded: true, index: 0, reason: error.into() }
 }
 
 /// Released nodes send and expect these bytes.
 #[test]
-fn forwarded_results_v1() {
+fn forwarded_result_encoding_is_stable() {
     let check = |mode: &RequestMode, result, golden: &str| {
-        assert_eq!(result_bytes(&result, mode), unhex(golden));
+        assert_eq!(encode_result(&result, mode), unhex(golden));
         check_round_trip(&result, mode);
     };
     let single = |result, golden| check(&RequestMode::Single, result, golden);
     let ran = |result, golden| single(WriteResult::executed([result]), golden);
     let deadline = Some(LogTime(NOW.0 + 3));
     ran(KeyResult::Stored { created: true, deadline: None }, "01 01 0000000000000007 00");
-    ran(
-        KeyResult::Stored { created: false, deadline },
-        "01 00 0000000000000007 01 0000000000000003",
-    );
+    ran(KeyResult::Stored { created: false, deadline }, "01 00 0000000000000007 01 0000000000000003");
     ran(KeyResult::Deleted { existed: true }, "02 01 0000000000000007");
     single(WriteResult::ConditionFailed { current: Some(Revision(4)) }, "03 01 0000000000000004");
     ran(
         KeyResult::Incremented(IncrementResult { value: -2, created: true, deadline }),
         "04 fffffffffffffffe 01 0000000000000007 01 0000000000000003",
     );
-    single(not_incremented(IncrementError::PastBound { current: 4 }), "05 02 0000000000000004");
+    single(failed_increment_result(IncrementError::OutOfBounds { current: 4 }), "05 02 0000000000000004");
     let deleted = WriteResult::executed([KeyResult::Deleted { existed: false }]);
     check(&transaction_mode(), deleted, "06 01 00 0001 03 00");
-    check(&transaction_mode(), not_incremented(IncrementError::NotANumber), "07 01 0000 01 01");
+    check(&transaction_mode(), failed_increment_result(IncrementError::NotANumber), "07 01 0000 01 01");
     let batch = RequestMode::Batch(Default::default());
     check(&batch, WriteResult::ConditionFailed { current: None }, "08 00");
     check(&batch, WriteResult::executed([]), "08 01 00000000");
 }
 
 #[track_caller]
-fn check_refused(bytes: &str, error: DecodeError) {
-    assert_eq!(decode(&unhex(bytes)), Err(error));
+fn assert_decode_error(bytes: &str, error: DecodeError) {
+    assert_eq!(decode_entry(&unhex(bytes)), Err(error));
 }
 
 const HEADER: &str = "01 0000000000000001 00000002";
 
 #[test]
 fn unknown_versions_and_tags_are_refused() {
-    check_refused("04", DecodeError::UnknownVersion { what: "an entry", found: 4, known: 3 });
-    check_refused("00", DecodeError::UnknownVersion { what: "an entry", found: 0, known: 3 });
+    assert_decode_error("04", DecodeError::UnknownVersion { what: "an entry", found: 4, known: 3 });
+    assert_decode_error("00", DecodeError::UnknownVersion { what: "an entry", found: 0, known: 3 });
     let refused = |rest: &str, what, tag| {
-        check_refused(&format!("{HEADER} 0001 {rest}"), DecodeError::UnknownTag { what, tag });
+        assert_decode_error(&format!("{HEADER} 0001 {rest}"), DecodeError::UnknownTag { what, tag });
     };
     refused("00", "command", 0);
     refused("08", "command", 8);
@@ -424,25 +405,19 @@ fn unknown_versions_and_tags_are_refused() {
     refused("02 04 0001 6b", "condition", 4);
     refused("01 00 02", "flag", 2);
     refused("05 00 0001 6b 0000000000000001 0000000000000000 00 00 03", "life", 3);
-    assert_eq!(
-        get_result(&mut unhex("0d"), NOW),
-        Err(DecodeError::UnknownTag { what: "result", tag: 13 })
-    );
-    assert_eq!(
-        get_result(&mut unhex("05 04"), NOW),
-        Err(DecodeError::UnknownTag { what: "reason", tag: 4 })
-    );
+    assert_eq!(decode_write_result(&mut unhex("0d"), NOW), Err(DecodeError::UnknownTag { what: "result", tag: 13 }));
+    assert_eq!(decode_write_result(&mut unhex("05 04"), NOW), Err(DecodeError::UnknownTag { what: "reason", tag: 4 }));
 }
 
 #[test]
 fn trailing_bytes_are_refused() {
-    check_refused(&format!("{HEADER} 0000 00"), DecodeError::Trailing { bytes: 1 });
+    assert_decode_error(&format!("{HEADER} 0000 00"), DecodeError::TrailingBytes { bytes: 1 });
 }
 
 #[test]
-fn what_is_out_of_bounds_is_refused() {
+fn out_of_bounds_fields_are_refused() {
     let refused = |rest: &str, what| {
-        let error = decode(&unhex(&format!("{HEADER} {rest}"))).unwrap_err().to_string();
+        let error = decode_entry(&unhex(&format!("{HEADER} {rest}"))).unwrap_err().to_string();
         assert!(error.starts_with(&format!("a {what} is out of bounds")), "{error}");
     };
     refused("0401", "number of commands");
@@ -467,7 +442,7 @@ fn what_is_out_of_bounds_is_refused() {
     let bootstrap = "0001 04 01 00000000000000000000000000000007";
     refused(&format!("{bootstrap} 0065"), "number of nodes");
     refused(&format!("{bootstrap} 0001 00000001 0401"), "text");
-    let error = decode(&unhex(&format!("{HEADER} {bootstrap} 0001 00000001 0001 ff 0000")));
+    let error = decode_entry(&unhex(&format!("{HEADER} {bootstrap} 0001 00000001 0001 ff 0000")));
     assert!(error.unwrap_err().to_string().starts_with("a text is not UTF-8"));
     let node = |id| format!("0000000{id} 0000 0000");
     refused(&format!("{bootstrap} 0002 {} {}", node(2), node(2)), "order of nodes");
@@ -477,27 +452,26 @@ fn what_is_out_of_bounds_is_refused() {
     let crowded = "00000000 00000001 00 0000000000000001 0065";
     refused(&format!("{bootstrap} 0000 0001 {crowded}"), "number of replicas");
     let large = Bytes::from(vec![1; limits::ENTRY_BYTES_MAX + 1]);
-    assert_eq!(decode(&large), Err(DecodeError::OutOfBounds { what: "entry" }));
+    assert_eq!(decode_entry(&large), Err(DecodeError::OutOfBounds { what: "entry" }));
 }
 
 #[test]
-fn every_cut_is_noticed() {
+fn every_truncation_is_detected() {
     let ttl = Some(1);
-    let own = Command::Own { slots: slots(&[(1, 2)]), epoch: Epoch(1) };
-    let commands = vec![put(ttl, Some(Predicate::RevisionIs(Revision(1)))), own];
-    let bytes = encode(&Entry { stamp: LogTime(1), expired_max: 1, eviction: None, commands });
+    let own = LogCommand::OwnSlots { slots: slot_ranges(&[(1, 2)]), epoch: MapEpoch(1) };
+    let commands = vec![put_command(ttl, Some(Predicate::RevisionIs(Revision(1)))), own];
+    let bytes = encode_entry(&CommandEntry { stamp: LogTime(1), expired_max: 1, eviction: None, commands });
     for len in 0..bytes.len() {
-        assert_eq!(decode(&bytes.slice(..len)), Err(DecodeError::Truncated), "cut to {len}");
+        assert_eq!(decode_entry(&bytes.slice(..len)), Err(DecodeError::Truncated), "cut to {len}");
     }
 }
 
 #[test]
 fn decoding_copies_neither_keys_nor_values() {
-    let commands = vec![put(None, None)];
-    let bytes = encode(&Entry { stamp: LogTime(1), expired_max: 1, eviction: None, commands });
-    let entry = decode(&bytes).unwrap();
-    let [KeyCommand::Put { key, value, .. }] = &entry.commands[0].request().unwrap().commands[..]
-    else {
+    let commands = vec![put_command(None, None)];
+    let bytes = encode_entry(&CommandEntry { stamp: LogTime(1), expired_max: 1, eviction: None, commands });
+    let entry = decode_entry(&bytes).unwrap();
+    let [KeyCommand::Put { key, value, .. }] = &entry.commands[0].as_write_request().unwrap().commands[..] else {
         unreachable!("a put was encoded");
     };
     assert!(bytes.as_ptr_range().contains(&key.as_bytes().as_ptr()));
@@ -507,8 +481,8 @@ fn decoding_copies_neither_keys_nor_values() {
 /// They are moved between queues. They hold one command or result without an allocation, and no more.
 #[test]
 fn commands_and_results_stay_small() {
-    assert!(size_of::<Command>() <= 200, "{}", size_of::<Command>());
-    assert!(size_of::<Reply>() <= 104, "{}", size_of::<Reply>());
+    assert!(size_of::<LogCommand>() <= 200, "{}", size_of::<LogCommand>());
+    assert!(size_of::<CommandReply>() <= 104, "{}", size_of::<CommandReply>());
 }
 
 #[test]
@@ -516,40 +490,34 @@ fn the_largest_command_fits_in_an_entry() {
     let key = Key::try_from(Bytes::from(vec![0; limits::KEY_BYTES_MAX])).unwrap();
     let value = Value::try_from(Bytes::from(vec![0; limits::VALUE_BYTES_MAX])).unwrap();
     let condition = Some(Predicate::RevisionIs(Revision(u64::MAX)));
-    let largest = Command::Write(WriteRequest::single(
+    let largest = LogCommand::Write(WriteRequest::single(
         KeyCommand::Put { key, value, ttl: Some(TtlMs(limits::TTL_MS_MAX)) },
         condition,
     ));
-    let entry = Entry {
-        stamp: LogTime(u64::MAX),
-        expired_max: u32::MAX,
-        eviction: None,
-        commands: vec![largest],
-    };
-    assert_eq!(decode(&encode(&entry)), Ok(entry));
+    let entry =
+        CommandEntry { stamp: LogTime(u64::MAX), expired_max: u32::MAX, eviction: None, commands: vec![largest] };
+    assert_eq!(decode_entry(&encode_entry(&entry)), Ok(entry));
 }
 
 #[test]
 #[should_panic(expected = "a slot range is out of bounds")]
-fn slots_out_of_order_are_our_own_mistake() {
-    encoded(&Command::Own { slots: slots(&[(5, 6), (7, 8)]), epoch: Epoch(1) });
+fn encoding_non_canonical_slots_panics() {
+    encode_command(&LogCommand::OwnSlots { slots: slot_ranges(&[(5, 6), (7, 8)]), epoch: MapEpoch(1) });
 }
 
 #[test]
 #[should_panic(expected = "a shape of a request is out of bounds")]
-fn a_request_that_no_form_holds_is_our_own_mistake() {
-    let conditions = vec![Condition { key: key("other"), predicate: Predicate::Absent }];
-    encoded(&Command::Write(WriteRequest { conditions, ..KeyCommand::Delete(key("k")).into() }));
+fn encoding_an_unrepresentable_request_panics() {
+    let conditions = vec![Condition { key: test_key("other"), predicate: Predicate::Absent }];
+    encode_command(&LogCommand::Write(WriteRequest { conditions, ..KeyCommand::Delete(test_key("k")).into() }));
 }
 
 #[test]
 #[should_panic(expected = "an entry of")]
-fn an_entry_over_its_bound_is_our_own_mistake() {
+fn encoding_an_oversized_entry_panics() {
     let value = Value::try_from(Bytes::from(vec![0; limits::VALUE_BYTES_MAX])).unwrap();
-    let put = |name| {
-        Command::Write(KeyCommand::Put { key: key(name), value: value.clone(), ttl: None }.into())
-    };
-    encode(&Entry {
+    let put = |name| LogCommand::Write(KeyCommand::Put { key: test_key(name), value: value.clone(), ttl: None }.into());
+    encode_entry(&CommandEntry {
         stamp: LogTime(1),
         expired_max: 1,
         eviction: None,
@@ -559,37 +527,37 @@ fn an_entry_over_its_bound_is_our_own_mistake() {
 
 proptest! {
     #[test]
-    fn entries_survive_their_bytes(entry in any_entry()) {
-        prop_assert_eq!(decode(&encode(&entry)), Ok(entry));
+    fn entries_round_trip(entry in any_entry()) {
+        prop_assert_eq!(decode_entry(&encode_entry(&entry)), Ok(entry));
     }
 
     #[test]
-    fn results_survive_their_bytes((result, mode) in any_result()) {
+    fn write_results_round_trip((result, mode) in any_write_result()) {
         check_round_trip(&result, &mode);
     }
 
     /// Decoding never panics, and what it accepts has one encoding.
     #[test]
-    fn any_bytes_decode_or_are_refused(bytes in vec(any::<u8>(), 0..200)) {
+    fn decoding_arbitrary_bytes_never_panics(bytes in vec(any::<u8>(), 0..200)) {
         let bytes = Bytes::from(bytes);
-        if let Ok(entry) = decode(&bytes) {
-            prop_assert_eq!(encode(&entry), bytes);
+        if let Ok(entry) = decode_entry(&bytes) {
+            prop_assert_eq!(encode_entry(&entry), bytes);
         }
     }
 
     /// The same for nearly valid input, which reaches more of the code.
     #[test]
-    fn damaged_entries_decode_or_are_refused(
+    fn decoding_corrupt_entries_never_panics(
         entry in any_entry(),
         at in any::<prop::sample::Index>(),
         byte in any::<u8>(),
     ) {
-        let mut bytes = encode(&entry).to_vec();
+        let mut bytes = encode_entry(&entry).to_vec();
         let at = at.index(bytes.len());
         bytes[at] = byte;
         let bytes = Bytes::from(bytes);
-        if let Ok(entry) = decode(&bytes) {
-            prop_assert_eq!(encode(&entry), bytes);
+        if let Ok(entry) = decode_entry(&bytes) {
+            prop_assert_eq!(encode_entry(&entry), bytes);
         }
     }
 }

@@ -7,39 +7,38 @@ use steadfast_codec::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use steadfast_codec::types::{LogTime, Value};
 use steadfast_rdb::types::*;
 use steadfast_rdb::{
-    CollectionEncoding, CollectionKind, Delivery, DumpPayload, RdbDecoder, RdbItem, RdbScore,
-    StreamId, StringLimits, malformed,
+    CollectionEncoding, CollectionKind, DumpPayload, RdbDecoder, RdbItem, RdbPendingEntry, RdbScore, RdbStreamId,
+    StringLimits, malformed_collection_error,
 };
 
 use super::serialize::RDB_TYPE_BLOOM;
-use crate::commands::number::float;
+use crate::commands::number::parse_float;
 use crate::failure::Failure;
 use crate::limit;
-use crate::values::collection::{Collection, Content};
-use crate::values::hash::END_MAX;
-use crate::values::stream::group::{Group, Pending};
-use crate::values::stream::id::Id;
-use crate::values::stream::{Stream, fits};
+use crate::values::collection::{Collection, KeyContent};
+use crate::values::hash::FIELD_DEADLINE_MAX;
+use crate::values::stream::group::{ConsumerGroup, PendingEntry};
+use crate::values::stream::id::StreamEntryId;
+use crate::values::stream::{Stream, entry_fits};
 
 /// The latest version whose values are known to be the same.
 const RDB_VERSION_MAX: u16 = 12;
 /// A snapshot with a longer item could not be loaded.
-const LIMITS: StringLimits =
-    StringLimits { string_bytes_max: VALUE_BYTES_MAX, compact_bytes_max: VALUE_BYTES_MAX };
+const LIMITS: StringLimits = StringLimits { string_bytes_max: VALUE_BYTES_MAX, compact_bytes_max: VALUE_BYTES_MAX };
 
-pub(super) fn deserialize(bytes: &[u8]) -> Result<Content, Failure> {
-    let payload = DumpPayload::parse(bytes).ok_or(limit::PAYLOAD)?;
+pub(super) fn decode_dump_payload(bytes: &[u8]) -> Result<KeyContent, Failure> {
+    let payload = DumpPayload::parse(bytes).ok_or(limit::BAD_RESTORE_PAYLOAD)?;
     if RDB_VERSION_MAX < payload.version || !payload.is_intact {
         return Err("DUMP payload version or checksum are wrong".into());
     }
-    let (rdb_type, mut decoder) = payload.value(LIMITS).ok_or(limit::PAYLOAD)?;
+    let (rdb_type, mut decoder) = payload.type_and_decoder(LIMITS).ok_or(limit::BAD_RESTORE_PAYLOAD)?;
     let content = if rdb_type == RDB_TYPE_STRING {
-        let string = decoder.string().ok().filter(|string| string.is_whole());
-        string.and_then(|it| Value::try_from(Bytes::from(it.head)).ok()).map(Content::Value)
+        let string = decoder.read_string().ok().filter(|string| string.is_whole());
+        string.and_then(|it| Value::try_from(Bytes::from(it.head)).ok()).map(KeyContent::Value)
     } else {
-        read_collection(rdb_type, &mut decoder).map(Content::Collection)
+        read_collection(rdb_type, &mut decoder).map(KeyContent::Collection)
     };
-    content.filter(|_| decoder.is_empty()).ok_or(limit::PAYLOAD)
+    content.filter(|_| decoder.is_empty()).ok_or(limit::BAD_RESTORE_PAYLOAD)
 }
 
 fn read_collection(rdb_type: u8, decoder: &mut RdbDecoder<&[u8]>) -> Option<Collection> {
@@ -64,11 +63,11 @@ fn read_collection(rdb_type: u8, decoder: &mut RdbDecoder<&[u8]>) -> Option<Coll
         CollectionKind::Stream => {
             // It exists even without entries.
             let mut builder = StreamBuilder::default();
-            encoding.read(decoder, |item| builder.add(item).ok_or_else(malformed)).ok()?;
+            encoding.read(decoder, |item| builder.add(item).ok_or_else(malformed_collection_error)).ok()?;
             return Some(builder.stream.into());
         }
     };
-    let add = |item| if add_item(&mut collection, item) { Ok(()) } else { Err(malformed()) };
+    let add = |item| if add_item(&mut collection, item) { Ok(()) } else { Err(malformed_collection_error()) };
     encoding.read(decoder, add).ok()?;
     (!collection.is_empty()).then_some(collection)
 }
@@ -81,15 +80,15 @@ fn add_item(collection: &mut Collection, item: RdbItem) -> bool {
             true
         }
         (Collection::Set(set), RdbItem::Element(member)) => set.add(&member),
-        (Collection::Bloom(filter), RdbItem::Element(record)) => filter.load(&record),
+        (Collection::Bloom(filter), RdbItem::Element(record)) => filter.load_record(&record),
         (Collection::Hash(hash), RdbItem::Field { name, value, expires_at_ms }) => {
             let deadline = (expires_at_ms != 0).then_some(LogTime(expires_at_ms));
-            deadline.is_none_or(|it| it <= END_MAX) && hash.add(&name, &value, deadline)
+            deadline.is_none_or(|it| it <= FIELD_DEADLINE_MAX) && hash.restore_field(&name, &value, deadline)
         }
         (Collection::SortedSet(set), RdbItem::Member { name, score }) => {
             let score = match score {
                 RdbScore::Binary(score) => Some(score).filter(|score| !score.is_nan()),
-                RdbScore::Text(text) => float(&text).ok(),
+                RdbScore::Text(text) => parse_float(&text).ok(),
             };
             score.is_some_and(|score| set.set(&name, score).is_none())
         }
@@ -101,8 +100,8 @@ fn add_item(collection: &mut Collection, item: RdbItem) -> bool {
 struct StreamBuilder {
     stream: Stream,
     /// The last group, its pending entries in the order of their ids, and its last consumer.
-    group: Option<Group>,
-    pending: Vec<Delivery>,
+    group: Option<ConsumerGroup>,
+    pending: Vec<RdbPendingEntry>,
     consumer: u64,
 }
 
@@ -110,40 +109,36 @@ impl StreamBuilder {
     /// Returns `None` if the item is invalid, oversized or out of order.
     fn add(&mut self, item: RdbItem) -> Option<()> {
         let stream = &mut self.stream;
-        let id_of = |[ms, sequence]: StreamId| Id::new(ms, sequence);
+        let id_of = |[ms, sequence]: RdbStreamId| StreamEntryId::new(ms, sequence);
         match item {
             RdbItem::StreamEntry { id, fields } => {
                 let fields: Vec<_> = fields.into_iter().map(Bytes::from).collect();
-                (stream.head().last < id_of(id) && fits(&fields)).then_some(())?;
-                stream.add(id_of(id), &fields);
+                (stream.metadata().last_id < id_of(id) && entry_fits(&fields)).then_some(())?;
+                stream.append_entry(id_of(id), &fields);
             }
             RdbItem::Counters(counters) => {
                 let last = id_of(counters.last_generated_id);
-                (counters.length == stream.len() as u64 && stream.head().last <= last)
-                    .then_some(())?;
-                stream.set_counts(last, id_of(counters.max_deleted_id), counters.entries_added);
+                (counters.length == stream.len() as u64 && stream.metadata().last_id <= last).then_some(())?;
+                stream.set_id_counters(last, id_of(counters.max_deleted_id), counters.entries_added);
             }
             RdbItem::Group { name, last_id, entries_read, pending } => {
                 (name.len() <= KEY_BYTES_MAX && stream.group(&name).is_none()).then_some(())?;
-                let read = entries_read.or_else(|| stream.read_upto(id_of(last_id)));
+                let read = entries_read.or_else(|| stream.entries_added_up_to(id_of(last_id)));
                 let read = read.filter(|read| *read != u64::MAX);
                 self.group = Some(stream.add_group(&name, id_of(last_id), read));
                 self.pending = pending;
             }
             RdbItem::Consumer { name, seen_at_ms } => {
                 (name.len() <= KEY_BYTES_MAX).then_some(())?;
-                self.consumer = stream.see(self.group?, &name, LogTime(seen_at_ms)).number;
+                self.consumer = stream.touch_consumer(self.group?, &name, LogTime(seen_at_ms)).number;
             }
             RdbItem::ConsumerPending(id) => {
                 let at = self.pending.binary_search_by_key(&id, |delivery| delivery.id).ok()?;
-                let Delivery { delivered_at_ms, count: times, .. } = self.pending[at];
+                let RdbPendingEntry { delivered_at_ms, count: delivery_count, .. } = self.pending[at];
                 let (consumer, delivered_at) = (self.consumer, LogTime(delivered_at_ms));
-                stream.give(self.group?, id_of(id), Pending { consumer, delivered_at, times });
+                stream.assign_pending(self.group?, id_of(id), PendingEntry { consumer, delivered_at, delivery_count });
             }
-            RdbItem::Element(_)
-            | RdbItem::Field { .. }
-            | RdbItem::Member { .. }
-            | RdbItem::Oversized => return None,
+            RdbItem::Element(_) | RdbItem::Field { .. } | RdbItem::Member { .. } | RdbItem::Oversized => return None,
         }
         Some(())
     }

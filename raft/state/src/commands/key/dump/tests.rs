@@ -9,65 +9,64 @@ use steadfast_rdb::DumpPayload;
 use steadfast_rdb::types::RDB_TYPE_STREAM_LISTPACKS;
 
 use super::*;
-use crate::commands::number::float;
+use crate::commands::number::parse_float;
 use crate::failure::Failure;
-use crate::keyspace::stored::Stored;
+use crate::keyspace::stored::StoredKey;
 use crate::limit;
 use crate::values::bloom::Bloom;
-use crate::values::collection::{Collection, Content};
+use crate::values::collection::{Collection, KeyContent};
 use crate::values::hash::Hash;
 use crate::values::list::List;
 use crate::values::set::Set;
 use crate::values::stream::Stream;
-use crate::values::stream::group::Pending;
-use crate::values::stream::id::Id;
+use crate::values::stream::group::PendingEntry;
+use crate::values::stream::id::StreamEntryId;
 use crate::values::zset::SortedSet;
 
-fn bytes(hex: &str) -> Vec<u8> {
+fn from_hex(hex: &str) -> Vec<u8> {
     let digits = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16));
     digits.collect::<Result<_, _>>().expect("hexadecimal")
 }
 
-fn strings(words: &[&str]) -> Vec<Vec<u8>> {
-    words.iter().map(|word| word.as_bytes().to_vec()).collect()
+fn byte_strings(args: &[&str]) -> Vec<Vec<u8>> {
+    args.iter().map(|arg| arg.as_bytes().to_vec()).collect()
 }
 
-fn list(items: &[Vec<u8>]) -> Collection {
+fn build_list(items: &[Vec<u8>]) -> Collection {
     let mut list = List::default();
     items.iter().for_each(|item| list.push(item));
     list.into()
 }
 
-fn set(members: &[Vec<u8>]) -> Collection {
+fn build_set(members: &[Vec<u8>]) -> Collection {
     let mut set = Set::default();
     assert!(members.iter().all(|member| set.add(member)));
     set.into()
 }
 
-fn hash(pairs: &[Vec<u8>]) -> Collection {
+fn build_hash(pairs: &[Vec<u8>]) -> Collection {
     let mut hash = Hash::default();
-    assert!(pairs.chunks(2).all(|pair| hash.add(&pair[0], &pair[1], None)));
+    assert!(pairs.chunks(2).all(|pair| hash.restore_field(&pair[0], &pair[1], None)));
     hash.into()
 }
 
-fn sorted_set(pairs: &[Vec<u8>]) -> Collection {
+fn build_sorted_set(pairs: &[Vec<u8>]) -> Collection {
     let mut set = SortedSet::default();
-    assert!(pairs.chunks(2).all(|pair| set.set(&pair[0], float(&pair[1]).unwrap()).is_none()));
+    assert!(pairs.chunks(2).all(|pair| set.set(&pair[0], parse_float(&pair[1]).unwrap()).is_none()));
     set.into()
 }
 
-fn dumped(stored: &Stored) -> Vec<u8> {
-    serialize(&stored.content())
+fn encode_dump(stored: &StoredKey) -> Vec<u8> {
+    encode_dump_payload(&stored.content())
 }
 
 #[track_caller]
-fn check(dumped: &str, expected: Collection) {
-    assert_eq!(deserialize(&bytes(dumped)), Ok(Content::Collection(expected)), "{dumped}");
+fn assert_restores_to(dumped: &str, expected: Collection) {
+    assert_eq!(decode_dump_payload(&from_hex(dumped)), Ok(KeyContent::Collection(expected)), "{dumped}");
 }
 
-/// As Redis 7 dumps them.
 #[test]
-fn what_redis_dumps_is_restored() {
+fn redis_7_dumps_are_restored() {
     for (dumped, value) in [
         ("000568656c6c6f0a006372df766534200a", "hello"),
         ("00c139300a009d94ea2793fc08b9", "12345"),
@@ -76,50 +75,51 @@ fn what_redis_dumps_is_restored() {
         ("00c3094064016161e057000161610a00e8a3b507b06df271", &"a".repeat(100)),
     ] {
         let value = Value::try_from(Bytes::from(value.to_owned())).expect("short");
-        assert_eq!(deserialize(&bytes(dumped)), Ok(Content::Value(value)));
+        assert_eq!(decode_dump_payload(&from_hex(dumped)), Ok(KeyContent::Value(value)));
     }
-    let fields = strings(&["f", "v", "n", "-7", "long", "abc"]);
-    let packed =
-        "101e1e0000000600816602817602816e02dff902846c6f6e67058361626304ff0a0021211fd2f35f0d54";
-    check(packed, hash(&fields));
-    check("04020161c0010162c0020a0017143a96eba75d5c", hash(&strings(&["a", "1", "b", "2"])));
+    let fields = byte_strings(&["f", "v", "n", "-7", "long", "abc"]);
+    let packed = "101e1e0000000600816602817602816e02dff902846c6f6e67058361626304ff0a0021211fd2f35f0d54";
+    assert_restores_to(packed, build_hash(&fields));
+    assert_restores_to("04020161c0010162c0020a0017143a96eba75d5c", build_hash(&byte_strings(&["a", "1", "b", "2"])));
     let (least, many) = (i64::MIN.to_string(), "x".repeat(20));
     let items = ["a", "12345", "-1", "4096", "100000", "3000000000", &least, "", &many];
     let packed = "120102c33640461d460000000900816102f1393003dfff02f1001003f2a0860104f4005ed0b2201c020009f42004400005800980019478e00a000115ff0a00dde9f5266e44f030";
-    check(packed, list(&strings(&items)));
+    assert_restores_to(packed, build_list(&byte_strings(&items)));
     let nodes = "1202020a0a0000000100816102ff020a0a0000000100816202ff0a00aa4ac1805e293d2e";
-    check(nodes, list(&strings(&["a", "b"])));
+    assert_restores_to(nodes, build_list(&byte_strings(&["a", "b"])));
     let numbers = "0b140400000003000000feffffff01000000701101000a0030527df8cc311f3b";
-    check(numbers, set(&strings(&["1", "-2", "70000"])));
-    check("0202c00101610a00b064e3d36cb07eb6", set(&strings(&["a", "1"])));
-    let scored = || sorted_set(&strings(&["a", "1.5", "b", "inf", "c", "-3"]));
-    let packed =
-        "111d1d0000000600816302dffd0281610283312e350481620283696e6604ff0a008ad580ebec10beeb";
-    check(packed, scored());
-    let plain =
-        "05030162000000000000f07f0161000000000000f83f016300000000000008c00a00e197ea03b65076bb";
-    check(plain, scored());
+    assert_restores_to(numbers, build_set(&byte_strings(&["1", "-2", "70000"])));
+    assert_restores_to("0202c00101610a00b064e3d36cb07eb6", build_set(&byte_strings(&["a", "1"])));
+    let scored = || build_sorted_set(&byte_strings(&["a", "1.5", "b", "inf", "c", "-3"]));
+    let packed = "111d1d0000000600816302dffd0281610283312e350481620283696e6604ff0a008ad580ebec10beeb";
+    assert_restores_to(packed, scored());
+    let plain = "05030162000000000000f07f0161000000000000f83f016300000000000008c00a00e197ea03b65076bb";
+    assert_restores_to(plain, scored());
 }
 
 #[test]
-fn streams_of_redis_are_restored() {
+fn redis_stream_dumps_are_restored() {
     let dumped = "13011000000000000000050000000000000007405b5b00000020000301010102018166028167020001020100010001817602f13930030501020100010101817702dfff02050100010401dffb020101856f7468657206817802060101010501dff902010181660284676f6e65050601ff030a0005070a00040103677270050881ffffffffffffffff020000000000000005000000000000000767ed7496a2010000010000000000000005000000000000000867ed7496a201000001020469646c656fed7496a201000000026d6567ed7496a20100000200000000000000050000000000000007000000000000000500000000000000080a009cd1e340b8b515fd";
-    let Ok(Content::Collection(Collection::Stream(stream))) = deserialize(&bytes(dumped)) else {
+    let Ok(KeyContent::Collection(Collection::Stream(stream))) = decode_dump_payload(&from_hex(dumped)) else {
         panic!("it is a stream")
     };
-    let shown = stream.entries(stream.all()).map(|entry| {
+    let shown = stream.entries(stream.entry_range()).map(|entry| {
         let fields = entry.fields().map(|it| format!(" {}", it.bytes().escape_ascii()));
         format!("{}{}", entry.id, fields.collect::<String>())
     });
     let entries = ["5-7 f v g 12345", "5-8 f w g -1", "9-2 other x"];
     assert_eq!(shown.collect::<Vec<_>>(), entries);
-    let head = stream.head();
-    assert_eq!((head.last, head.deleted, head.added), (Id::new(10, 0), Id::new(10, 0), 4));
+    let head = stream.metadata();
+    assert_eq!(
+        (head.last_id, head.max_deleted_id, head.entries_added),
+        (StreamEntryId::new(10, 0), StreamEntryId::new(10, 0), 4)
+    );
     let group = stream.group(b"grp").expect("it is there");
-    assert_eq!((group.last, group.read), (Id::new(5, 8), None));
+    assert_eq!((group.last_delivered, group.entries_read), (StreamEntryId::new(5, 8), None));
     let taken = |name: &[u8]| {
         let consumer = stream.consumer(group, name).expect("it is there");
-        let taken = stream.taken(stream.taken_by(consumer, &(Id::ZERO..=Id::MAX)));
+        let taken = stream
+            .consumer_pending_ids(stream.consumer_pending_range(consumer, &(StreamEntryId::ZERO..=StreamEntryId::MAX)));
         taken.map(|id| id.to_string()).collect::<Vec<_>>().join(" ")
     };
     assert_eq!([taken(b"me"), taken(b"idle")], ["5-7 5-8", ""]);
@@ -129,25 +129,32 @@ fn streams_of_redis_are_restored() {
 #[test]
 fn ziplists_are_restored() {
     let zipped = "0a1d1d0000001a0000000400 00f3 02f6 020b48656c6c6f20576f726c64 0dfef9 ff";
-    let mut payload = bytes(&zipped.replace(' ', ""));
+    let mut payload = from_hex(&zipped.replace(' ', ""));
     let len = u8::try_from(payload.len() - 2).expect("short");
     (payload[1], payload[2]) = (len, len);
-    let items = strings(&["2", "5", "Hello World", "-7"]);
-    assert_eq!(deserialize(&DumpPayload::seal(payload, 9)), Ok(Content::Collection(list(&items))));
+    let items = byte_strings(&["2", "5", "Hello World", "-7"]);
+    assert_eq!(
+        decode_dump_payload(&DumpPayload::append_footer(payload, 9)),
+        Ok(KeyContent::Collection(build_list(&items)))
+    );
 }
 
 /// Returns a stream with these entries, of which a consumer has taken some.
-fn stream(entries: &[Vec<Vec<u8>>]) -> Collection {
+fn stream_with_pending(entries: &[Vec<Vec<u8>>]) -> Collection {
     let mut stream = Stream::default();
-    let group = stream.add_group(b"g", Id::new(7, 0), Some(7));
-    let consumer = stream.see(group, b"c", LogTime(5)).number;
+    let group = stream.add_group(b"g", StreamEntryId::new(7, 0), Some(7));
+    let consumer = stream.touch_consumer(group, b"c", LogTime(5)).number;
     for (n, fields) in (1..).zip(entries) {
         let fields: Vec<_> = fields.iter().map(|it| Bytes::copy_from_slice(it)).collect();
         // Their sequence numbers descend.
-        let id = Id::new(n, 1_000 - n);
-        stream.add(id, &fields);
+        let id = StreamEntryId::new(n, 1_000 - n);
+        stream.append_entry(id, &fields);
         if n % 3 == 0 {
-            stream.give(group, id, Pending { consumer, delivered_at: LogTime(n << 40), times: n });
+            stream.assign_pending(
+                group,
+                id,
+                PendingEntry { consumer, delivered_at: LogTime(n << 40), delivery_count: n },
+            );
         }
     }
     stream.into()
@@ -157,7 +164,7 @@ fn any_collection() -> impl Strategy<Value = Collection> {
     let bytes = || vec(any::<u8>(), 0..80);
     let strings = vec(bytes(), 1..90);
     prop_oneof![
-        strings.clone().prop_map(|items| list(&items)),
+        strings.clone().prop_map(|items| build_list(&items)),
         strings.clone().prop_map(|members| {
             let mut set = Set::default();
             members.iter().for_each(|member| {
@@ -168,11 +175,11 @@ fn any_collection() -> impl Strategy<Value = Collection> {
         strings.prop_map(|names| {
             let mut hash = Hash::default();
             names.iter().for_each(|name| {
-                hash.add(name, &name.repeat(2), None);
+                hash.restore_field(name, &name.repeat(2), None);
             });
             hash.into()
         }),
-        vec(vec(bytes(), 2), 0..250).prop_map(|entries| stream(&entries)),
+        vec(vec(bytes(), 2), 0..250).prop_map(|entries| stream_with_pending(&entries)),
         vec((bytes(), any::<i32>()), 1..90).prop_map(|members| {
             let mut set = SortedSet::default();
             for (member, score) in members {
@@ -187,49 +194,49 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn what_is_dumped_is_restored(value in vec(any::<u8>(), 0..70_000), it in any_collection()) {
+    fn dump_and_restore_round_trip(value in vec(any::<u8>(), 0..70_000), it in any_collection()) {
         let key = Key::try_from(Bytes::from("k")).expect("short");
         let value = Value::try_from(Bytes::from(value)).expect("short");
-        let plain = Stored::new(&key, &value, Revision(1), None);
-        prop_assert_eq!(deserialize(&dumped(&plain)), Ok(Content::Value(value)));
-        let stored = Stored::collected(&key, it.clone(), Revision(1), None);
-        prop_assert_eq!(deserialize(&dumped(&stored)), Ok(Content::Collection(it)));
+        let plain = StoredKey::new(&key, &value, Revision(1), None);
+        prop_assert_eq!(decode_dump_payload(&encode_dump(&plain)), Ok(KeyContent::Value(value)));
+        let stored = StoredKey::from_collection(&key, it.clone(), Revision(1), None);
+        prop_assert_eq!(decode_dump_payload(&encode_dump(&stored)), Ok(KeyContent::Collection(it)));
     }
 
     #[test]
-    fn any_bytes_are_read_or_refused(kind in 0..22_u8, mut payload in vec(any::<u8>(), 0..300)) {
+    fn restoring_arbitrary_bytes_never_panics(kind in 0..22_u8, mut payload in vec(any::<u8>(), 0..300)) {
         payload.insert(0, kind);
-        drop(deserialize(&DumpPayload::seal(payload, 9)));
+        drop(decode_dump_payload(&DumpPayload::append_footer(payload, 9)));
     }
 }
 
 #[test]
-fn bloom_filters_are_restored_as_they_were_dumped() {
+fn bloom_filters_round_trip_through_dump() {
     let mut filter = Bloom::default();
-    assert!(filter.load(&bytes("000000000000000000000000000000050002070000000000000001")));
-    assert!(filter.load(&[bytes("0001000000000000"), vec![7; 64]].concat()));
-    assert_eq!(round_trip(filter.clone().into()), Ok(Content::Collection(filter.into())));
+    assert!(filter.load_record(&from_hex("000000000000000000000000000000050002070000000000000001")));
+    assert!(filter.load_record(&[from_hex("0001000000000000"), vec![7; 64]].concat()));
+    assert_eq!(round_trip(filter.clone().into()), Ok(KeyContent::Collection(filter.into())));
 }
 
-fn round_trip(collection: Collection) -> Result<Content, Failure> {
+fn round_trip(collection: Collection) -> Result<KeyContent, Failure> {
     let key = Key::try_from(Bytes::from("k")).unwrap();
-    deserialize(&dumped(&Stored::collected(&key, collection, Revision(1), None)))
+    decode_dump_payload(&encode_dump(&StoredKey::from_collection(&key, collection, Revision(1), None)))
 }
 
 #[test]
 fn items_longer_than_a_value_are_refused() {
-    let long = list(&[vec![0; limits::VALUE_BYTES_MAX + 1]]);
-    assert_eq!(round_trip(long).err(), Some(limit::PAYLOAD));
+    let long = build_list(&[vec![0; limits::VALUE_BYTES_MAX + 1]]);
+    assert_eq!(round_trip(long).err(), Some(limit::BAD_RESTORE_PAYLOAD));
 }
 
 #[test]
-fn groups_of_redis_6_get_their_count_of_entries_read() {
+fn redis_6_groups_get_entries_read_computed() {
     // No entries, the last id 5-0, and a group `g` that is there.
-    let body = [vec![RDB_TYPE_STREAM_LISTPACKS], bytes("0000050001016705000000")].concat();
-    let Ok(Content::Collection(Collection::Stream(stream))) =
-        deserialize(&DumpPayload::seal(body, 9))
+    let body = [vec![RDB_TYPE_STREAM_LISTPACKS], from_hex("0000050001016705000000")].concat();
+    let Ok(KeyContent::Collection(Collection::Stream(stream))) =
+        decode_dump_payload(&DumpPayload::append_footer(body, 9))
     else {
         panic!("it is a stream")
     };
-    assert_eq!(stream.group(b"g").unwrap().read, Some(0));
+    assert_eq!(stream.group(b"g").unwrap().entries_read, Some(0));
 }

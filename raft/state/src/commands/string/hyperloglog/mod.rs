@@ -2,88 +2,88 @@
 
 use steadfast_codec::types::Key;
 
-use self::sketch::Sketch;
-use super::replace;
+use self::sketch::HyperLogLog;
+use super::replace_keep_ttl;
 use crate::commands::cost::Cost;
-use crate::commands::{Keys, Operation, Run};
-use crate::entry::call::Output;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec};
+use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::View;
-use crate::permissions::Category;
+use crate::keyspace::ReadView;
+use crate::permissions::AclCategory;
 
 mod sketch;
 
 /// Most sketches in a union: the shard does nothing else meanwhile.
 const UNION_KEYS_MAX: usize = 4_096;
 
-pub(crate) const PFADD: Operation = Operation {
+pub(crate) const PFADD: CommandSpec = CommandSpec {
     name: "PFADD",
-    words: "key [element ...]",
+    synopsis: "key [element ...]",
     summary: "Adds elements to a HyperLogLog and returns whether it changed.",
-    category: Category::HyperLogLog,
-    keys: Keys::FIRST,
+    category: AclCategory::HyperLogLog,
+    keys: KeySpec::FIRST,
     cost: Cost::SKETCH.short_reply(),
-    run: Run::Write(|args| {
-        let key = args.key()?;
-        let elements = if args.left() == 0 { Vec::new() } else { args.values()? };
+    handler: CommandHandler::Write(|args| {
+        let key = args.next_key()?;
+        let elements = if args.remaining() == 0 { Vec::new() } else { args.remaining_values()? };
         Ok(Box::new(move |edit| {
-            let stored = find(&edit.view(), &key)?;
+            let stored = find_sketch(&edit.read_view(), &key)?;
             let mut changed = stored.is_none();
             let mut sketch = stored.unwrap_or_default();
             for element in &elements {
                 changed |= sketch.add(element.as_bytes());
             }
             if changed {
-                replace(edit, &key, sketch.encode())?;
+                replace_keep_ttl(edit, &key, sketch.encode())?;
             }
-            Ok(Output::Integer(changed.into()))
+            Ok(CallReply::Integer(changed.into()))
         }))
     }),
 };
 
 /// Estimates a cardinality. Unlike Redis it does not cache the result in the value, so it is a plain read.
-pub(crate) const PFCOUNT: Operation = Operation {
+pub(crate) const PFCOUNT: CommandSpec = CommandSpec {
     name: "PFCOUNT",
-    words: "key [key ...]",
+    synopsis: "key [key ...]",
     summary: "Estimates the number of distinct elements in the union of HyperLogLogs.",
-    category: Category::HyperLogLog,
-    keys: Keys::ALL,
+    category: AclCategory::HyperLogLog,
+    keys: KeySpec::ALL,
     cost: Cost::SKETCHES.searching(),
-    run: Run::Read(|args| {
-        let keys = args.keys()?;
-        Ok(Box::new(move |view| Ok(Output::Integer(union(view, &keys)?.estimate()))))
+    handler: CommandHandler::Read(|args| {
+        let keys = args.remaining_keys()?;
+        Ok(Box::new(move |view| Ok(CallReply::Integer(union_sketches(view, &keys)?.estimate()))))
     }),
 };
 
-pub(crate) const PFMERGE: Operation = Operation {
+pub(crate) const PFMERGE: CommandSpec = CommandSpec {
     name: "PFMERGE",
-    words: "destkey [sourcekey ...]",
+    synopsis: "destkey [sourcekey ...]",
     summary: "Merges HyperLogLogs into the first one.",
-    category: Category::HyperLogLog,
-    keys: Keys::ALL,
+    category: AclCategory::HyperLogLog,
+    keys: KeySpec::ALL,
     cost: Cost::SKETCHES,
-    run: Run::Write(|args| {
-        let keys = args.keys()?;
+    handler: CommandHandler::Write(|args| {
+        let keys = args.remaining_keys()?;
         Ok(Box::new(move |edit| {
-            let merged = union(&edit.view(), &keys)?;
-            replace(edit, &keys[0], merged.encode())?;
-            Ok(Output::Done)
+            let merged = union_sketches(&edit.read_view(), &keys)?;
+            replace_keep_ttl(edit, &keys[0], merged.encode())?;
+            Ok(CallReply::Done)
         }))
     }),
 };
 
-fn find(view: &View<'_>, key: &Key) -> Result<Option<Sketch>, Failure> {
-    view.string(key)?.map(|stored| Sketch::decode(stored.value_bytes())).transpose()
+fn find_sketch(view: &ReadView<'_>, key: &Key) -> Result<Option<HyperLogLog>, Failure> {
+    view.get_string(key)?.map(|stored| HyperLogLog::decode(stored.value_bytes())).transpose()
 }
 
 /// Returns the union of the sketches under `keys`. A missing key counts as empty.
-fn union(view: &View<'_>, keys: &[Key]) -> Result<Sketch, Failure> {
+fn union_sketches(view: &ReadView<'_>, keys: &[Key]) -> Result<HyperLogLog, Failure> {
     if UNION_KEYS_MAX < keys.len() {
-        return Err(Failure::limit(format!("a union takes at most {UNION_KEYS_MAX} keys")));
+        return Err(Failure::limit_exceeded(format!("a union takes at most {UNION_KEYS_MAX} keys")));
     }
-    let mut union = find(view, &keys[0])?.unwrap_or_default();
+    let mut union = find_sketch(view, &keys[0])?.unwrap_or_default();
     for key in &keys[1..] {
-        union.merge(&find(view, key)?.unwrap_or_default());
+        union.merge(&find_sketch(view, key)?.unwrap_or_default());
     }
     Ok(union)
 }

@@ -36,29 +36,29 @@ const SPARSE_RANK_MAX: u8 = 32;
 const SPARSE_RUN_MAX: usize = 4;
 
 const NOT_A_SKETCH: Failure =
-    Failure::fixed(FailureKind::WrongType, "Key is not a valid HyperLogLog string value.");
+    Failure::from_static(FailureKind::WrongType, "Key is not a valid HyperLogLog string value.");
 const CORRUPTED: Failure = Failure::custom("INVALIDOBJ Corrupted HLL object detected");
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Sketch {
+pub(super) enum HyperLogLog {
     /// Index and rank of the registers that are not zero, by index.
     Sparse(Vec<(usize, u8)>),
     /// All registers, packed as they are stored.
     Dense(Vec<u8>),
 }
 
-impl Default for Sketch {
+impl Default for HyperLogLog {
     fn default() -> Self {
         Self::Sparse(Vec::new())
     }
 }
 
-impl Sketch {
+impl HyperLogLog {
     pub(super) fn decode(value: &[u8]) -> Result<Self, Failure> {
         let (header, body) = value.split_at_checked(HEADER_BYTES).ok_or(NOT_A_SKETCH)?;
         match header.strip_prefix(b"HYLL") {
             Some([DENSE, ..]) if body.len() == DENSE_BYTES => Ok(Self::Dense(body.to_vec())),
-            Some([SPARSE, ..]) => Ok(Self::Sparse(decode_runs(body).ok_or(CORRUPTED)?)),
+            Some([SPARSE, ..]) => Ok(Self::Sparse(decode_sparse(body).ok_or(CORRUPTED)?)),
             _ => Err(NOT_A_SKETCH),
         }
     }
@@ -66,9 +66,9 @@ impl Sketch {
     pub(super) fn encode(self) -> Vec<u8> {
         let (encoding, body) = match self {
             Self::Dense(packed) => (DENSE, packed),
-            Self::Sparse(registers) => match encode_runs(&registers) {
+            Self::Sparse(registers) => match encode_sparse(&registers) {
                 Some(runs) => (SPARSE, runs),
-                None => (DENSE, pack(&registers)),
+                None => (DENSE, pack_dense(&registers)),
             },
         };
         [&b"HYLL"[..], &[encoding, 0, 0, 0], &STALE_COUNT.to_le_bytes(), &body].concat()
@@ -79,12 +79,11 @@ impl Sketch {
         let hash = murmur64a(element);
         let index = usize::try_from(hash % REGISTERS as u64).expect("14 bits");
         let rank = u8::try_from((hash >> INDEX_BITS).trailing_zeros() + 1).expect("at most 65");
-        self.raise(index, rank.min(RANK_MAX))
+        self.raise_register(index, rank.min(RANK_MAX))
     }
 
-    /// Adds all elements of another sketch.
     pub(super) fn merge(&mut self, other: &Self) {
-        other.for_each(|index, rank| _ = self.raise(index, rank));
+        other.for_each_nonzero(|index, rank| _ = self.raise_register(index, rank));
     }
 
     /// Returns the improved raw estimate of Ertl, "New cardinality estimation algorithms for HyperLogLog sketches".
@@ -92,29 +91,28 @@ impl Sketch {
     pub(super) fn estimate(&self) -> i64 {
         let all = REGISTERS as f64;
         let mut counts = [0.0; RANK_MAX as usize + 1];
-        self.for_each(|_, rank| counts[usize::from(rank.min(RANK_MAX))] += 1.0);
+        self.for_each_nonzero(|_, rank| counts[usize::from(rank.min(RANK_MAX))] += 1.0);
         let empty = all - counts.iter().sum::<f64>();
         let [_, between @ .., full] = counts;
         let sum = between.iter().rfold(all * tau(1.0 - full / all), |sum, it| (sum + it) / 2.0);
         (0.5 / LN_2 * all * all / (sum + all * sigma(empty / all))).round() as i64
     }
 
-    /// Visits the registers that are not zero.
-    fn for_each(&self, mut visit: impl FnMut(usize, u8)) {
+    fn for_each_nonzero(&self, mut visit: impl FnMut(usize, u8)) {
         match self {
             Self::Sparse(registers) => registers.iter().for_each(|&(at, rank)| visit(at, rank)),
             Self::Dense(packed) => {
-                let registers = (0..REGISTERS).map(|at| (at, get(packed, at)));
+                let registers = (0..REGISTERS).map(|at| (at, get_register(packed, at)));
                 registers.filter(|(_, rank)| *rank != 0).for_each(|(at, rank)| visit(at, rank));
             }
         }
     }
 
     /// Raises a register to `rank`, and returns whether it was lower.
-    fn raise(&mut self, index: usize, rank: u8) -> bool {
+    fn raise_register(&mut self, index: usize, rank: u8) -> bool {
         match self {
-            Self::Dense(packed) if rank <= get(packed, index) => return false,
-            Self::Dense(packed) => set(packed, index, rank),
+            Self::Dense(packed) if rank <= get_register(packed, index) => return false,
+            Self::Dense(packed) => set_register(packed, index, rank),
             Self::Sparse(registers) => {
                 match registers.binary_search_by_key(&index, |(index, _)| *index) {
                     Ok(at) if rank <= registers[at].1 => return false,
@@ -123,7 +121,7 @@ impl Sketch {
                 }
                 // Keeps insertions cheap. Hashed registers take more than a byte each, so these would not fit.
                 if SPARSE_BYTES_MAX < registers.len() {
-                    *self = Self::Dense(pack(registers));
+                    *self = Self::Dense(pack_dense(registers));
                 }
             }
         }
@@ -132,30 +130,30 @@ impl Sketch {
 }
 
 /// Four registers share three bytes. Returns where those are, their value, and the register's shift in it.
-fn group(packed: &[u8], index: usize) -> (usize, u32, usize) {
+fn locate_register(packed: &[u8], index: usize) -> (usize, u32, usize) {
     let at = index / 4 * 3;
     (at, u32::from_le_bytes([packed[at], packed[at + 1], packed[at + 2], 0]), index % 4 * RANK_BITS)
 }
 
-fn get(packed: &[u8], index: usize) -> u8 {
-    let (_, bits, shift) = group(packed, index);
+fn get_register(packed: &[u8], index: usize) -> u8 {
+    let (_, bits, shift) = locate_register(packed, index);
     (bits >> shift).to_le_bytes()[0] & RANK_MASK
 }
 
-fn set(packed: &mut [u8], index: usize, rank: u8) {
-    let (at, bits, shift) = group(packed, index);
+fn set_register(packed: &mut [u8], index: usize, rank: u8) {
+    let (at, bits, shift) = locate_register(packed, index);
     let bits = bits & !(u32::from(RANK_MASK) << shift) | u32::from(rank) << shift;
     packed[at..at + 3].copy_from_slice(&bits.to_le_bytes()[..3]);
 }
 
-fn pack(registers: &[(usize, u8)]) -> Vec<u8> {
+fn pack_dense(registers: &[(usize, u8)]) -> Vec<u8> {
     let mut packed = vec![0; DENSE_BYTES];
-    registers.iter().for_each(|&(index, rank)| set(&mut packed, index, rank));
+    registers.iter().for_each(|&(index, rank)| set_register(&mut packed, index, rank));
     packed
 }
 
 /// Returns `None` unless the runs cover exactly all registers.
-fn decode_runs(mut runs: &[u8]) -> Option<Vec<(usize, u8)>> {
+fn decode_sparse(mut runs: &[u8]) -> Option<Vec<(usize, u8)>> {
     let (mut registers, mut next) = (Vec::new(), 0);
     while next < REGISTERS {
         let first = *runs.split_off_first()?;
@@ -173,7 +171,7 @@ fn decode_runs(mut runs: &[u8]) -> Option<Vec<(usize, u8)>> {
 }
 
 /// Returns `None` if the registers need the dense form.
-fn encode_runs(registers: &[(usize, u8)]) -> Option<Vec<u8>> {
+fn encode_sparse(registers: &[(usize, u8)]) -> Option<Vec<u8>> {
     let put_zeros = |out: &mut Vec<u8>, count| match u16::try_from(count).expect("14 bits") {
         0 => {}
         count @ 1..=0x40 => out.push((count - 1).to_le_bytes()[0]),
@@ -199,8 +197,7 @@ const TERMS: usize = 64;
 
 /// Corrects for the fraction `x` of empty registers: `x + sum of x^(2^k) * 2^(k-1)`, for k from 1.
 fn sigma(x: f64) -> f64 {
-    let terms =
-        std::iter::successors(Some((x * x, 1.0)), |(x, weight)| Some((x * x, weight * 2.0)));
+    let terms = std::iter::successors(Some((x * x, 1.0)), |(x, weight)| Some((x * x, weight * 2.0)));
     terms.take(TERMS).fold(x, |sum, (power, weight)| sum + power * weight)
 }
 
@@ -214,13 +211,13 @@ fn tau(x: f64) -> f64 {
 /// MurmurHash64A, with Redis's seed.
 fn murmur64a(bytes: &[u8]) -> u64 {
     const SEED: u64 = 0xadc8_3b19;
-    let multiply = |word: u64| word.wrapping_mul(0xc6a4_a793_5bd1_e995);
-    let fold = |word: u64| word ^ word >> 47;
-    let (words, tail) = bytes.as_chunks();
-    let mixed = words.iter().map(|word| multiply(fold(multiply(u64::from_le_bytes(*word)))));
-    let tail = tail.iter().rev().map(|byte| u64::from(*byte)).reduce(|word, byte| word << 8 | byte);
+    let multiply = |arg: u64| arg.wrapping_mul(0xc6a4_a793_5bd1_e995);
+    let fold = |arg: u64| arg ^ arg >> 47;
+    let (args, tail) = bytes.as_chunks();
+    let mixed = args.iter().map(|arg| multiply(fold(multiply(u64::from_le_bytes(*arg)))));
+    let tail = tail.iter().rev().map(|byte| u64::from(*byte)).reduce(|arg, byte| arg << 8 | byte);
     let start = SEED ^ multiply(bytes.len() as u64);
-    fold(multiply(fold(mixed.chain(tail).fold(start, |hash, word| multiply(hash ^ word)))))
+    fold(multiply(fold(mixed.chain(tail).fold(start, |hash, arg| multiply(hash ^ arg)))))
 }
 
 #[cfg(test)]
@@ -228,15 +225,15 @@ mod tests {
     use super::*;
     use crate::context::SeededRng;
 
-    fn sketch(numbers: std::ops::Range<u32>) -> Sketch {
-        let mut sketch = Sketch::default();
+    fn sketch_of_range(numbers: std::ops::Range<u32>) -> HyperLogLog {
+        let mut sketch = HyperLogLog::default();
         numbers.for_each(|number| _ = sketch.add(format!("user:{number}").as_bytes()));
         sketch
     }
 
     /// The CRC-32 of `GET` after one `PFADD`, and `PFCOUNT`, both of Redis 7.0.15.
     #[test]
-    fn sketches_have_the_bytes_and_counts_of_redis() {
+    fn hyperloglog_bytes_and_counts_match_redis() {
         for (elements, checksum, count) in [
             (0, 0x1eab_ee9c, 0),
             (3, 0xd393_8235, 3),
@@ -244,44 +241,44 @@ mod tests {
             (2_500, 0x6671_47cf, 2_513),
             (50_000, 0x299d_ed89, 49_499),
         ] {
-            let value = sketch(0..elements).encode();
+            let value = sketch_of_range(0..elements).encode();
             assert_eq!(crc32fast::hash(&value), checksum, "{elements}");
-            assert_eq!(Sketch::decode(&value).unwrap().estimate(), count);
+            assert_eq!(HyperLogLog::decode(&value).unwrap().estimate(), count);
         }
     }
 
     #[test]
     fn merging_equals_adding_in_both_encodings() {
         for (middle, end) in [(10, 20), (10, 9_000), (8_990, 9_000), (5_000, 10_000)] {
-            let mut merged = sketch(0..middle);
-            merged.merge(&sketch(middle - 5..end));
-            assert!(merged.encode() == sketch(0..end).encode(), "{middle} {end}");
+            let mut merged = sketch_of_range(0..middle);
+            merged.merge(&sketch_of_range(middle - 5..end));
+            assert!(merged.encode() == sketch_of_range(0..end).encode(), "{middle} {end}");
         }
     }
 
     #[test]
     fn a_high_rank_makes_a_sketch_dense() {
         let registers = vec![(REGISTERS - 1, SPARSE_RANK_MAX + 1)];
-        let value = Sketch::Sparse(registers.clone()).encode();
-        assert!(Sketch::decode(&value) == Ok(Sketch::Dense(pack(&registers))));
-        assert_eq!(Sketch::Dense(vec![0xff; DENSE_BYTES]).estimate(), i64::MAX);
+        let value = HyperLogLog::Sparse(registers.clone()).encode();
+        assert!(HyperLogLog::decode(&value) == Ok(HyperLogLog::Dense(pack_dense(&registers))));
+        assert_eq!(HyperLogLog::Dense(vec![0xff; DENSE_BYTES]).estimate(), i64::MAX);
     }
 
     #[test]
-    fn damaged_sketches_are_used_or_refused() {
+    fn corrupt_sketches_never_panic() {
         let (mut rng, mut used) = (SeededRng::new(1), 0);
         for (elements, rounds) in [(0, 500), (20, 3_000), (5_000, 20)] {
-            let whole = sketch(0..elements).encode();
+            let whole = sketch_of_range(0..elements).encode();
             for _ in 0..rounds {
                 let mut value = whole.clone();
-                for _ in 0..=rng.below(3) {
-                    value[rng.below(whole.len())] = rng.draw().to_le_bytes()[0];
+                for _ in 0..=rng.next_below(3) {
+                    value[rng.next_below(whole.len())] = rng.next_u64().to_le_bytes()[0];
                 }
-                value.resize(whole.len() + 1 - rng.below(3), 0x83);
-                let Ok(mut sketch) = Sketch::decode(&value) else { continue };
+                value.resize(whole.len() + 1 - rng.next_below(3), 0x83);
+                let Ok(mut sketch) = HyperLogLog::decode(&value) else { continue };
                 sketch.add(b"more");
                 let count = sketch.estimate();
-                assert_eq!(Sketch::decode(&sketch.encode()).unwrap().estimate(), count);
+                assert_eq!(HyperLogLog::decode(&sketch.encode()).unwrap().estimate(), count);
                 used += 1;
             }
         }

@@ -7,108 +7,97 @@ use steadfast_codec::limits;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
-/// The request side.
 #[derive(Clone, Debug)]
-pub struct SharedQuestions<T> {
+pub(crate) struct CoalescingSender<T> {
     queue: mpsc::Sender<oneshot::Sender<T>>,
 }
 
-/// The response side.
 #[derive(Debug)]
-pub struct SharedAnswers<T> {
+pub(crate) struct CoalescingReceiver<T> {
     queue: mpsc::Receiver<oneshot::Sender<T>>,
 }
 
-/// Requests that share one answer.
+/// Requests that share one response.
 #[derive(Debug)]
-pub struct Waiting<T>(Vec<oneshot::Sender<T>>);
+pub struct CoalescedRequests<T>(Vec<oneshot::Sender<T>>);
 
-/// Why there is no answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unanswered {
-    /// The queue is full.
+pub(crate) enum CoalesceError {
     Overloaded,
     /// The responder is gone.
     Closed,
 }
 
 /// Returns the two ends. At most [`limits::READS_WAITING_MAX`] wait.
-pub fn gather<T>() -> (SharedQuestions<T>, SharedAnswers<T>) {
+pub(crate) fn coalescing_channel<T>() -> (CoalescingSender<T>, CoalescingReceiver<T>) {
     let (sender, queue) = mpsc::channel(limits::READS_WAITING_MAX);
-    (SharedQuestions { queue: sender }, SharedAnswers { queue })
+    (CoalescingSender { queue: sender }, CoalescingReceiver { queue })
 }
 
-/// A pending request.
 #[derive(Debug)]
-pub struct Asked<T>(oneshot::Receiver<T>);
+pub(crate) struct CoalescedResponse<T>(oneshot::Receiver<T>);
 
-impl<T> SharedQuestions<T> {
-    /// Asks.
-    pub fn ask(&self) -> Result<Asked<T>, Unanswered> {
-        let (waiter, answer) = oneshot::channel();
+impl<T> CoalescingSender<T> {
+    pub(crate) fn request(&self) -> Result<CoalescedResponse<T>, CoalesceError> {
+        let (waiter, response) = oneshot::channel();
         match self.queue.try_send(waiter) {
-            Ok(()) => Ok(Asked(answer)),
-            Err(TrySendError::Full(_)) => Err(Unanswered::Overloaded),
-            Err(TrySendError::Closed(_)) => Err(Unanswered::Closed),
+            Ok(()) => Ok(CoalescedResponse(response)),
+            Err(TrySendError::Full(_)) => Err(CoalesceError::Overloaded),
+            Err(TrySendError::Closed(_)) => Err(CoalesceError::Closed),
         }
     }
 }
 
-impl<T> Asked<T> {
-    /// Waits for an answer that is found after the question was asked.
-    pub async fn answer(self) -> Result<T, Unanswered> {
-        self.0.await.map_err(|_closed| Unanswered::Closed)
+impl<T> CoalescedResponse<T> {
+    /// Waits for a response that is computed after the request was made.
+    pub(crate) async fn wait(self) -> Result<T, CoalesceError> {
+        self.0.await.map_err(|_closed| CoalesceError::Closed)
     }
 }
 
-impl<T: Clone> SharedAnswers<T> {
+impl<T: Clone> CoalescingReceiver<T> {
     /// Waits for a request, then takes all that are queued. `None`: closed.
-    pub async fn next(&mut self) -> Option<Waiting<T>> {
+    pub(crate) async fn next_batch(&mut self) -> Option<CoalescedRequests<T>> {
         let mut waiters = Vec::new();
         match self.queue.recv_many(&mut waiters, limits::READS_WAITING_MAX).await {
             0 => None,
-            _ => Some(Waiting::new(waiters)),
+            _ => Some(CoalescedRequests::new(waiters)),
         }
     }
 
-    /// Takes all queued requests, if any.
-    pub fn take(&mut self) -> Option<Waiting<T>> {
+    pub(crate) fn try_next_batch(&mut self) -> Option<CoalescedRequests<T>> {
         let mut waiters = Vec::new();
         while let Ok(waiter) = self.queue.try_recv() {
             waiters.push(waiter);
         }
-        Some(Waiting::new(waiters)).filter(|waiting| !waiting.0.is_empty())
+        Some(CoalescedRequests::new(waiters)).filter(|waiting| !waiting.0.is_empty())
     }
 
-    /// Whether none is queued.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
 
-    /// Closes the queue.
-    pub fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         self.queue.close();
         while self.queue.try_recv().is_ok() {}
     }
 }
 
-impl<T: Clone> Waiting<T> {
+impl<T: Clone> CoalescedRequests<T> {
     /// Skips cancelled requests.
     fn new(mut waiters: Vec<oneshot::Sender<T>>) -> Self {
         waiters.retain(|waiter| !waiter.is_closed());
         Self(waiters)
     }
 
-    /// Returns how many wait.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.0.len()
     }
 
-    /// Answers all of them.
-    pub fn answer(self, answer: &T) {
+    pub(crate) fn respond_all(self, response: &T) {
         for waiter in self.0 {
             // It may have given up.
-            waiter.send(answer.clone()).ok();
+            waiter.send(response.clone()).ok();
         }
     }
 }

@@ -22,14 +22,14 @@ use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Revision, TtlMs};
 use steadfast_raft::node::api::{
-    Found, Guarantee, Held, Redirect, ResponseHeader, Route, ShardResponse,
+    ForwardingMode, FoundKey, FreshnessGuarantee, Redirect, ResponseHeader, ShardResponse, ValueOrType,
 };
-use steadfast_raft::service::blocking::LeasedRead;
-use steadfast_state::entry::call::Output;
+use steadfast_raft::service::blocking::GetOrLeaseResult;
+use steadfast_state::entry::call::CallReply;
 use steadfast_state::entry::increment::{IncrementError, IncrementResult};
 use steadfast_state::entry::reply::{AbortReason, KeyResult, WriteResult};
 
-use super::condition::Versions;
+use super::condition::ReadPreconditions;
 use super::{command, txn};
 use crate::http::problem::{self, ErrorCode};
 
@@ -48,51 +48,50 @@ const LEASE: HeaderName = HeaderName::from_static(header::LEASE);
 const STALE_MS: HeaderName = HeaderName::from_static(header::STALE_MS);
 const EXISTED: HeaderName = HeaderName::from_static(header::EXISTED);
 
-/// More than any answer has, so that the map is allocated once.
+/// More than any response has, so that the map is allocated once.
 const HEADERS_MAX: usize = 21;
-/// Bytes of the numbers in an answer's headers, but for improbable ones.
+/// Bytes of the numbers in a response's headers, but for improbable ones.
 const NUMBERS_BYTES: usize = 96;
 
 /// Formats a response's numeric headers in one buffer, instead of two allocations each.
-struct Numbers(BytesMut);
+struct NumericHeaderBuffer(BytesMut);
 
-impl Numbers {
+impl NumericHeaderBuffer {
     fn new() -> Self {
         Self(BytesMut::with_capacity(NUMBERS_BYTES))
     }
 
     /// Returns a text of digits, dots and quotes as a header's value.
-    fn value(&mut self, text: impl Display) -> HeaderValue {
+    fn header_value(&mut self, text: impl Display) -> HeaderValue {
         write!(self.0, "{text}").expect("memory takes all that is written to it");
         let text = self.0.split().freeze();
         HeaderValue::from_maybe_shared(text).expect("digits, dots and quotes")
     }
 }
 
-/// Renders the answer to a read, for a client that has these versions.
-pub(super) fn read(answer: ShardResponse<Option<Found>>, versions: &Versions) -> Response {
+pub(super) fn read_response(answer: ShardResponse<Option<FoundKey>>, versions: &ReadPreconditions) -> Response {
     let ShardResponse { header: origin, guarantee, body: found, .. } = answer;
-    let Some(Found { held, revision, expires_in }) = found else {
-        return not_found(&origin, guarantee);
+    let Some(FoundKey { content, revision, expires_in }) = found else {
+        return not_found_response(&origin, guarantee);
     };
-    if versions.wanted.as_ref().is_some_and(|wanted| !wanted.name(revision)) {
-        return condition_failed(&origin, guarantee, Some(revision));
+    if versions.if_match.as_ref().is_some_and(|wanted| !wanted.matches(revision)) {
+        return precondition_response(&origin, guarantee, Some(revision));
     }
-    let unchanged = versions.known.as_ref().is_some_and(|known| known.name(revision));
-    let (status, body) = match held {
+    let unchanged = versions.if_none_match.as_ref().is_some_and(|known| known.matches(revision));
+    let (status, body) = match content {
         _ if unchanged => (StatusCode::NOT_MODIFIED, Body::empty()),
-        Held::Value(value) => (StatusCode::OK, Body::from(value.into_bytes())),
-        Held::Collection(kind) => {
-            let mut response = problem::response(&problem::wrong_type(kind));
+        ValueOrType::Value(value) => (StatusCode::OK, Body::from(value.into_bytes())),
+        ValueOrType::Collection(kind) => {
+            let mut response = problem::problem_response(&problem::wrong_type_error(kind));
             let headers = response.headers_mut();
-            add_origin(headers, &origin, guarantee);
-            version(headers, revision, expires_in);
+            add_shard_headers(headers, &origin, guarantee);
+            add_version_headers(headers, revision, expires_in);
             return response;
         }
     };
-    let mut response = respond(status, body, &origin, guarantee);
+    let mut response = build_response(status, body, &origin, guarantee);
     let headers = response.headers_mut();
-    version(headers, revision, expires_in);
+    add_version_headers(headers, revision, expires_in);
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     // Values are untrusted: a browser must not render one as a page of this site.
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -103,16 +102,15 @@ pub(super) fn read(answer: ShardResponse<Option<Found>>, versions: &Versions) ->
 
 /// Renders a long-poll response. It must not be cached: a browser would revalidate with its
 /// version, and so wait for the next change.
-pub(super) fn waited(answer: ShardResponse<Option<Found>>, versions: &Versions) -> Response {
-    let mut response = read(answer, versions);
+pub(super) fn long_poll_response(answer: ShardResponse<Option<FoundKey>>, versions: &ReadPreconditions) -> Response {
+    let mut response = read_response(answer, versions);
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
 
-/// Renders the response to an `on_miss=lease` read.
-pub(super) fn fetched(answer: LeasedRead, versions: &Versions) -> Response {
-    let LeasedRead { read, lease, stale } = answer;
-    let mut response = waited(read, versions);
+pub(super) fn lease_read_response(answer: GetOrLeaseResult, versions: &ReadPreconditions) -> Response {
+    let GetOrLeaseResult { read, lease, stale } = answer;
+    let mut response = long_poll_response(read, versions);
     let headers = response.headers_mut();
     if let Some(Revision(revision)) = lease {
         let version = HeaderValue::try_from(format!("\"{revision}\""));
@@ -126,96 +124,91 @@ pub(super) fn fetched(answer: LeasedRead, versions: &Versions) -> Response {
 }
 
 /// Renders the response to a put, delete or increment. `ends_in_ms` is the TTL of a counter that hit its bound.
-pub(super) fn written(answer: &ShardResponse<WriteResult>, ends_in_ms: Option<u64>) -> Response {
+pub(super) fn write_response(answer: &ShardResponse<WriteResult>, ends_in_ms: Option<u64>) -> Response {
     let (origin, revision) = (&answer.header, answer.header.applied);
-    let respond = |status| respond(status, Body::empty(), origin, Guarantee::Linearizable);
+    let respond = |status| build_response(status, Body::empty(), origin, FreshnessGuarantee::Linearizable);
     let result = match &answer.body {
         WriteResult::Executed { results, .. } => &results[0],
         WriteResult::ConditionFailed { current } => {
-            return condition_failed(origin, Guarantee::Linearizable, *current);
+            return precondition_response(origin, FreshnessGuarantee::Linearizable, *current);
         }
         WriteResult::Aborted { reason, .. } => {
-            return with_origin(&abort_problem(*reason, ends_in_ms), origin);
+            return render_shard_problem(&abort_problem(*reason, ends_in_ms), origin);
         }
     };
     match *result {
         KeyResult::Stored { created, deadline } => {
             let mut response = respond(if created { StatusCode::CREATED } else { StatusCode::OK });
-            version(response.headers_mut(), revision, origin.expires_in(deadline));
+            add_version_headers(response.headers_mut(), revision, origin.expires_in(deadline));
             response
         }
         KeyResult::Deleted { existed } => {
             let mut response = respond(StatusCode::NO_CONTENT);
             let headers = response.headers_mut();
             headers.insert(REVISION, revision.0.into());
-            headers
-                .insert(EXISTED, HeaderValue::from_static(if existed { "true" } else { "false" }));
+            headers.insert(EXISTED, HeaderValue::from_static(if existed { "true" } else { "false" }));
             response
         }
         KeyResult::Incremented(IncrementResult { value, created, deadline }) => {
             let (value, revision) = (Exact(value), Exact(revision.0));
             let expires_in_ms = origin.expires_in(deadline).map(|ttl| ttl.0);
-            counted(origin, &IncrAnswer { value, created, revision, expires_in_ms })
+            increment_response(origin, &IncrAnswer { value, created, revision, expires_in_ms })
         }
         KeyResult::Found(_) | KeyResult::Output(_) => unreachable!("no single command has these"),
     }
 }
 
 /// Renders the response to a transaction.
-pub(super) fn transacted(answer: &ShardResponse<WriteResult>, ends_in_ms: Option<u64>) -> Response {
+pub(super) fn render_txn_response(answer: &ShardResponse<WriteResult>, ends_in_ms: Option<u64>) -> Response {
     let origin = &answer.header;
     match answer.body {
         WriteResult::Executed { succeeded, changed, ref results } => {
-            let mut response = json(&txn::answer(succeeded, changed, results, origin), origin);
+            let mut response = json_response(&txn::txn_response(succeeded, changed, results, origin), origin);
             if changed {
-                version(response.headers_mut(), origin.applied, None);
+                add_version_headers(response.headers_mut(), origin.applied, None);
             }
             response
         }
         WriteResult::Aborted { succeeded, index, reason } => {
             let list = if succeeded { "then" } else { "else" };
-            let detail =
-                format!("{list}[{index}]: {reason}; nothing of the transaction was carried out");
-            with_origin(&Problem { detail, ..*abort_problem(reason, ends_in_ms) }, origin)
+            let detail = format!("{list}[{index}]: {reason}; nothing of the transaction was carried out");
+            render_shard_problem(&Problem { detail, ..*abort_problem(reason, ends_in_ms) }, origin)
         }
         WriteResult::ConditionFailed { current } => {
-            condition_failed(origin, Guarantee::Linearizable, current)
+            precondition_response(origin, FreshnessGuarantee::Linearizable, current)
         }
     }
 }
 
-/// Renders the answer of an operation, or of a script.
-pub(super) fn output(answer: &ShardResponse<Vec<Output>>) -> Response {
-    match command::word(answer.body.first().expect("one call has one answer")) {
+pub(super) fn command_response(answer: &ShardResponse<Vec<CallReply>>) -> Response {
+    match command::reply_to_json(answer.body.first().expect("one call has one answer")) {
         Ok(result) => {
-            let mut response = json(&CommandAnswer { result }, &answer.header);
-            add_origin(response.headers_mut(), &answer.header, answer.guarantee);
+            let mut response = json_response(&CommandAnswer { result }, &answer.header);
+            add_shard_headers(response.headers_mut(), &answer.header, answer.guarantee);
             response
         }
-        Err(problem) => with_origin(&problem, &answer.header),
+        Err(problem) => render_shard_problem(&problem, &answer.header),
     }
 }
 
-/// Renders a sum.
-fn counted(origin: &ResponseHeader, answer: &IncrAnswer) -> Response {
-    let mut response = json(answer, origin);
+fn increment_response(origin: &ResponseHeader, answer: &IncrAnswer) -> Response {
+    let mut response = json_response(answer, origin);
     let expires_in = answer.expires_in_ms.map(TtlMs);
-    version(response.headers_mut(), Revision(answer.revision.0), expires_in);
+    add_version_headers(response.headers_mut(), Revision(answer.revision.0), expires_in);
     response
 }
 
-/// Renders a JSON response.
-fn json(answer: &impl Serialize, origin: &ResponseHeader) -> Response {
+fn json_response(answer: &impl Serialize, origin: &ResponseHeader) -> Response {
     let body = serde_json::to_vec(answer).expect("it has only strings, numbers and flags");
-    let mut response = respond(StatusCode::OK, Body::from(body), origin, Guarantee::Linearizable);
+    let mut response = build_response(StatusCode::OK, Body::from(body), origin, FreshnessGuarantee::Linearizable);
     let json = HeaderValue::from_static("application/json");
     response.headers_mut().insert(CONTENT_TYPE, json);
     response
 }
 
-fn with_origin(problem: &Problem, origin: &ResponseHeader) -> Response {
-    let mut response = problem::response(problem);
-    add_origin(response.headers_mut(), origin, Guarantee::Linearizable);
+fn render_shard_problem(problem: &Problem, origin: &ResponseHeader) -> Response {
+    let mut response = problem::problem_response(problem);
+    add_shard_headers(response.headers_mut(), origin, FreshnessGuarantee::Linearizable);
     response
 }
 
@@ -223,10 +216,10 @@ fn with_origin(problem: &Problem, origin: &ResponseHeader) -> Response {
 pub(in crate::http) fn abort_problem(reason: AbortReason, ends_in_ms: Option<u64>) -> Box<Problem> {
     match reason {
         AbortReason::Increment(error) => increment_problem(error, ends_in_ms),
-        AbortReason::NoValue => problem::no_value(),
-        AbortReason::TooMuchFound => ErrorCode::AnswerTooLarge.with_hint(
+        AbortReason::WrongType => problem::not_a_string_error(),
+        AbortReason::ReadTooLarge => ErrorCode::AnswerTooLarge.with_hint(
             reason.to_string(),
-            format!("read fewer values: {} bytes at most", limits::TRANSACTION_FOUND_BYTES_MAX),
+            format!("read fewer values: {} bytes at most", limits::TRANSACTION_READ_BYTES_MAX),
         ),
     }
 }
@@ -235,24 +228,23 @@ pub(in crate::http) fn abort_problem(reason: AbortReason, ends_in_ms: Option<u64
 fn increment_problem(error: IncrementError, ends_in_ms: Option<u64>) -> Box<Problem> {
     let code = match error {
         IncrementError::NotANumber => ErrorCode::NotANumber,
-        IncrementError::PastBound { .. } => ErrorCode::PastBound,
+        IncrementError::OutOfBounds { .. } => ErrorCode::PastBound,
         IncrementError::Overflow { .. } => ErrorCode::Overflow,
     };
     Box::new(Problem { expires_in_ms: ends_in_ms, ..*code.with_detail(error.to_string()) })
 }
 
 /// Renders a 404, with the same metadata headers as a hit.
-fn not_found(origin: &ResponseHeader, guarantee: Guarantee) -> Response {
+fn not_found_response(origin: &ResponseHeader, guarantee: FreshnessGuarantee) -> Response {
     let detail = "the key has never been written, was deleted, or has expired";
-    let mut response = problem::response(&ErrorCode::KeyNotFound.with_detail(detail));
-    add_origin(response.headers_mut(), origin, guarantee);
+    let mut response = problem::problem_response(&ErrorCode::KeyNotFound.with_detail(detail));
+    add_shard_headers(response.headers_mut(), origin, guarantee);
     response
 }
 
-/// Renders a redirect to the leader.
-pub(super) fn elsewhere(elsewhere: &Redirect, route: Route, asked: &Uri) -> Response {
-    let Redirect { shard, node, leads, ref http } = *elsewhere;
-    let location = (route == Route::Redirect).then(|| {
+pub(super) fn redirect_response(redirect: &Redirect, route: ForwardingMode, asked: &Uri) -> Response {
+    let Redirect { shard, node, is_leader, ref http } = *redirect;
+    let location = (route == ForwardingMode::Redirect).then(|| {
         let target = asked.path_and_query().map_or("/", PathAndQuery::as_str);
         HeaderValue::from_maybe_shared(Bytes::from(format!("{http}{target}")))
     });
@@ -266,83 +258,77 @@ pub(super) fn elsewhere(elsewhere: &Redirect, route: Route, asked: &Uri) -> Resp
             response
         }
         // Best effort if the leader's address is not a valid header value.
-        Some(Err(_)) | None => problem::response(&problem::not_leader(elsewhere)),
+        Some(Err(_)) | None => problem::problem_response(&problem::not_leader(redirect)),
     };
     let headers = response.headers_mut();
     headers.insert(SHARD, shard.0.into());
-    if leads {
+    if is_leader {
         headers.insert(LEADER, node.0.into());
     }
     response
 }
 
-/// Renders that a condition did not hold, with the version to try with.
-fn condition_failed(
+/// Renders a failed precondition, with the version to retry with.
+fn precondition_response(
     origin: &ResponseHeader,
-    guarantee: Guarantee,
+    guarantee: FreshnessGuarantee,
     current: Option<Revision>,
 ) -> Response {
     let detail = match current {
         Some(current) => format!("the key is at version \"{current}\""),
         None => "there is no such key".to_owned(),
     };
-    let mut response = problem::response(&ErrorCode::PreconditionFailed.with_detail(detail));
+    let mut response = problem::problem_response(&ErrorCode::PreconditionFailed.with_detail(detail));
     let headers = response.headers_mut();
-    add_origin(headers, origin, guarantee);
+    add_shard_headers(headers, origin, guarantee);
     if let Some(current) = current {
-        version(headers, current, None);
+        add_version_headers(headers, current, None);
     }
     response
 }
 
-fn respond(
-    status: StatusCode,
-    body: Body,
-    origin: &ResponseHeader,
-    guarantee: Guarantee,
-) -> Response {
+fn build_response(status: StatusCode, body: Body, origin: &ResponseHeader, guarantee: FreshnessGuarantee) -> Response {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.reserve(HEADERS_MAX);
-    add_origin(headers, origin, guarantee);
+    add_shard_headers(headers, origin, guarantee);
     // Caches may store a response but must revalidate it.
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     response
 }
 
 /// Adds the response's metadata headers.
-fn add_origin(headers: &mut HeaderMap, origin: &ResponseHeader, guarantee: Guarantee) {
+fn add_shard_headers(headers: &mut HeaderMap, origin: &ResponseHeader, guarantee: FreshnessGuarantee) {
     let ResponseHeader { shard, node, leader, term, applied, log_time, map_epoch } = *origin;
-    let mut numbers = Numbers::new();
-    headers.insert(SHARD, numbers.value(shard.0));
-    headers.insert(NODE, numbers.value(node.0));
+    let mut numbers = NumericHeaderBuffer::new();
+    headers.insert(SHARD, numbers.header_value(shard.0));
+    headers.insert(NODE, numbers.header_value(node.0));
     if let Some(leader) = leader {
-        headers.insert(LEADER, numbers.value(leader.0));
+        headers.insert(LEADER, numbers.header_value(leader.0));
     }
-    headers.insert(TERM, numbers.value(term));
-    headers.insert(APPLIED, numbers.value(applied.0));
-    headers.insert(LOG_TIME, numbers.value(log_time.0));
-    headers.insert(MAP_EPOCH, numbers.value(map_epoch.0));
+    headers.insert(TERM, numbers.header_value(term));
+    headers.insert(APPLIED, numbers.header_value(applied.0));
+    headers.insert(LOG_TIME, numbers.header_value(log_time.0));
+    headers.insert(MAP_EPOCH, numbers.header_value(map_epoch.0));
     let promised = match guarantee {
-        Guarantee::Linearizable => "linearizable",
-        Guarantee::Lease => "lease",
-        Guarantee::Stale { staleness } => {
+        FreshnessGuarantee::Linearizable => "linearizable",
+        FreshnessGuarantee::Lease => "lease",
+        FreshnessGuarantee::Stale { staleness } => {
             let ms = u64::try_from(staleness.as_millis()).unwrap_or(u64::MAX);
-            headers.insert(STALENESS_MS, numbers.value(ms));
+            headers.insert(STALENESS_MS, numbers.header_value(ms));
             "stale"
         }
     };
     headers.insert(CONSISTENCY, HeaderValue::from_static(promised));
 }
 
-/// Adds the key's version headers.
-fn version(headers: &mut HeaderMap, revision: Revision, expires_in: Option<TtlMs>) {
-    let mut numbers = Numbers::new();
-    headers.insert(ETAG, numbers.value(format_args!("\"{revision}\"")));
-    headers.insert(REVISION, numbers.value(revision.0));
+fn add_version_headers(headers: &mut HeaderMap, revision: Revision, expires_in: Option<TtlMs>) {
+    let mut numbers = NumericHeaderBuffer::new();
+    headers.insert(ETAG, numbers.header_value(format_args!("\"{revision}\"")));
+    headers.insert(REVISION, numbers.header_value(revision.0));
     if let Some(TtlMs(ms)) = expires_in {
-        headers.insert(EXPIRES_IN, numbers.value(ms));
+        headers.insert(EXPIRES_IN, numbers.header_value(ms));
     }
 }
 
@@ -350,54 +336,52 @@ fn version(headers: &mut HeaderMap, revision: Revision, expires_in: Option<TtlMs
 mod tests {
     use axum::body::to_bytes;
     use steadfast_cli::api::problem::Problem;
-    use steadfast_codec::types::{Epoch, LogTime, NodeId, ReplicaId, ShardId, Term, Value};
-    use steadfast_raft::node::api::Kind;
+    use steadfast_codec::types::{LeaderTerm, LogTime, MapEpoch, NodeId, ReplicaId, ShardId, Value};
+    use steadfast_raft::node::api::ValueType;
 
-    use super::super::condition::Tags;
+    use super::super::condition::ReadEtags;
     use super::*;
 
-    fn origin() -> ResponseHeader {
+    fn sample_header() -> ResponseHeader {
         ResponseHeader {
             shard: ShardId(1),
             node: NodeId(3),
             leader: Some(NodeId(2)),
-            term: Term { number: 5, leader: ReplicaId::new(NodeId(2), 1) },
+            term: LeaderTerm { number: 5, leader: ReplicaId::new(NodeId(2), 1) },
             applied: Revision(41),
             log_time: LogTime(1_700_000_000_000),
-            map_epoch: Epoch(1),
+            map_epoch: MapEpoch(1),
         }
     }
 
-    fn read_answer(found: Option<Found>) -> ShardResponse<Option<Found>> {
-        ShardResponse::new(origin(), Guarantee::Linearizable, found)
+    fn sample_read(found: Option<FoundKey>) -> ShardResponse<Option<FoundKey>> {
+        ShardResponse::new(sample_header(), FreshnessGuarantee::Linearizable, found)
     }
 
-    fn found(expires_in: Option<TtlMs>) -> Option<Found> {
+    fn sample_value(expires_in: Option<TtlMs>) -> Option<FoundKey> {
         let value = Value::try_from(Bytes::from_static(b"hello")).expect("a short value");
-        Some(Found { held: Held::Value(value), revision: Revision(7), expires_in })
+        Some(FoundKey { content: ValueOrType::Value(value), revision: Revision(7), expires_in })
     }
 
-    fn write_answer(result: WriteResult) -> ShardResponse<WriteResult> {
-        ShardResponse::new(origin(), Guarantee::Linearizable, result)
+    fn sample_write(result: WriteResult) -> ShardResponse<WriteResult> {
+        ShardResponse::new(sample_header(), FreshnessGuarantee::Linearizable, result)
     }
 
-    fn written_with(result: WriteResult) -> Response {
-        written(&write_answer(result), None)
+    fn render_write(result: WriteResult) -> Response {
+        write_response(&sample_write(result), None)
     }
 
-    fn aborted(error: IncrementError) -> WriteResult {
+    fn aborted_increment_result(error: IncrementError) -> WriteResult {
         WriteResult::Aborted { succeeded: true, index: 0, reason: error.into() }
     }
 
     fn deadline_in(TtlMs(ms): TtlMs) -> LogTime {
-        LogTime(origin().log_time.0 + ms)
+        LogTime(sample_header().log_time.0 + ms)
     }
 
     /// Returns the headers as lines, sorted.
-    fn lines(response: &Response) -> Vec<String> {
-        let line = |(name, value): (&HeaderName, &HeaderValue)| {
-            format!("{name}: {}", value.to_str().expect("text"))
-        };
+    fn header_lines(response: &Response) -> Vec<String> {
+        let line = |(name, value): (&HeaderName, &HeaderValue)| format!("{name}: {}", value.to_str().expect("text"));
         let mut lines: Vec<_> = response.headers().iter().map(line).collect();
         lines.sort();
         lines
@@ -416,24 +400,24 @@ mod tests {
 
     /// Checks that a response has the metadata headers and otherwise only `more`.
     #[track_caller]
-    fn check(response: &Response, status: u16, more: &[&str]) {
+    fn assert_headers(response: &Response, status: u16, more: &[&str]) {
         let mut expected: Vec<&str> = ORIGIN.iter().chain(more).copied().collect();
         expected.sort_unstable();
-        assert_eq!(lines(response), expected);
+        assert_eq!(header_lines(response), expected);
         assert_eq!(response.status(), status);
     }
 
-    async fn body(response: Response) -> Bytes {
+    async fn body_bytes(response: Response) -> Bytes {
         to_bytes(response.into_body(), 1 << 20).await.expect("a body in memory")
     }
 
-    async fn problem(response: Response) -> Problem {
-        serde_json::from_slice(&body(response).await).expect("a problem")
+    async fn parse_problem(response: Response) -> Problem {
+        serde_json::from_slice(&body_bytes(response).await).expect("a problem")
     }
 
     /// Conditions of a client that has these versions.
-    fn knows(tags: Tags) -> Versions {
-        Versions { known: Some(tags), wanted: None }
+    fn if_none_match(tags: ReadEtags) -> ReadPreconditions {
+        ReadPreconditions { if_none_match: Some(tags), if_match: None }
     }
 
     const VALUE: [&str; 6] = [
@@ -446,104 +430,98 @@ mod tests {
     ];
 
     #[tokio::test]
-    async fn a_value_comes_byte_for_byte_with_its_version() {
-        let response = read(read_answer(found(None)), &Versions::default());
-        check(&response, 200, &VALUE);
-        assert_eq!(body(response).await, "hello");
-        let response =
-            read(read_answer(found(Some(TtlMs(1_500)))), &knows(Tags::Of(vec![Revision(6)])));
-        check(&response, 200, &[&VALUE[..], &["steadfast-expires-in: 1500"]].concat());
+    async fn a_value_is_returned_verbatim_with_its_version() {
+        let response = read_response(sample_read(sample_value(None)), &ReadPreconditions::default());
+        assert_headers(&response, 200, &VALUE);
+        assert_eq!(body_bytes(response).await, "hello");
+        let response = read_response(
+            sample_read(sample_value(Some(TtlMs(1_500)))),
+            &if_none_match(ReadEtags::OneOf(vec![Revision(6)])),
+        );
+        assert_headers(&response, 200, &[&VALUE[..], &["steadfast-expires-in: 1500"]].concat());
     }
 
     #[tokio::test]
-    async fn a_version_that_the_client_has_is_not_sent_again() {
-        for tags in [Tags::Any, Tags::Of(vec![Revision(6), Revision(7)])] {
-            let response = read(read_answer(found(None)), &knows(tags));
-            check(&response, 304, &VALUE);
-            assert_eq!(body(response).await, "");
+    async fn matching_if_none_match_returns_304() {
+        for tags in [ReadEtags::Any, ReadEtags::OneOf(vec![Revision(6), Revision(7)])] {
+            let response = read_response(sample_read(sample_value(None)), &if_none_match(tags));
+            assert_headers(&response, 304, &VALUE);
+            assert_eq!(body_bytes(response).await, "");
         }
     }
 
     #[test]
     fn long_poll_response_is_not_cached() {
-        let response = waited(read_answer(found(None)), &Versions::default());
-        check(&response, 200, &[&["cache-control: no-store"], &VALUE[1..]].concat());
+        let response = long_poll_response(sample_read(sample_value(None)), &ReadPreconditions::default());
+        assert_headers(&response, 200, &[&["cache-control: no-store"], &VALUE[1..]].concat());
     }
 
     #[tokio::test]
-    async fn a_missing_key_is_an_answer_with_its_origin() {
-        let wants = Versions { wanted: Some(Tags::Any), known: None };
-        for versions in [Versions::default(), knows(Tags::Any), wants] {
-            let response = read(read_answer(None), &versions);
+    async fn a_404_carries_the_metadata_headers() {
+        let wants = ReadPreconditions { if_match: Some(ReadEtags::Any), if_none_match: None };
+        for versions in [ReadPreconditions::default(), if_none_match(ReadEtags::Any), wants] {
+            let response = read_response(sample_read(None), &versions);
             let more = ["cache-control: no-store", "content-type: application/problem+json"];
-            check(&response, 404, &more);
-            assert_eq!(problem(response).await.code, "key-not-found");
+            assert_headers(&response, 404, &more);
+            assert_eq!(parse_problem(response).await.code, "key-not-found");
         }
     }
 
     #[tokio::test]
-    async fn a_version_that_the_client_has_no_use_for_is_a_412() {
-        let wants = |tags| Versions { wanted: Some(tags), known: None };
-        let response = read(read_answer(found(None)), &wants(Tags::Of(vec![Revision(6)])));
-        assert_eq!(
-            (response.status().as_u16(), &response.headers()[ETAG]),
-            (412, &"\"7\"".parse().expect("a tag"))
-        );
-        assert_eq!(problem(response).await.code, "precondition-failed");
-        for tags in [Tags::Any, Tags::Of(vec![Revision(7)])] {
-            check(&read(read_answer(found(None)), &wants(tags)), 200, &VALUE);
+    async fn mismatched_if_match_returns_412() {
+        let wants = |tags| ReadPreconditions { if_match: Some(tags), if_none_match: None };
+        let response = read_response(sample_read(sample_value(None)), &wants(ReadEtags::OneOf(vec![Revision(6)])));
+        assert_eq!((response.status().as_u16(), &response.headers()[ETAG]), (412, &"\"7\"".parse().expect("a tag")));
+        assert_eq!(parse_problem(response).await.code, "precondition-failed");
+        for tags in [ReadEtags::Any, ReadEtags::OneOf(vec![Revision(7)])] {
+            assert_headers(&read_response(sample_read(sample_value(None)), &wants(tags)), 200, &VALUE);
         }
     }
 
     #[test]
-    fn writes_answer_with_the_new_version() {
+    fn writes_return_the_new_version() {
         let stored = |created, expires_in: Option<TtlMs>| {
-            written_with(WriteResult::executed([KeyResult::Stored {
-                created,
-                deadline: expires_in.map(deadline_in),
-            }]))
+            render_write(WriteResult::executed([KeyResult::Stored { created, deadline: expires_in.map(deadline_in) }]))
         };
         let version = ["cache-control: no-cache", "etag: \"41\"", "steadfast-revision: 41"];
-        check(&stored(true, None), 201, &version);
-        check(&stored(false, None), 200, &version);
+        assert_headers(&stored(true, None), 201, &version);
+        assert_headers(&stored(false, None), 200, &version);
         let expiring = [&version[..], &["steadfast-expires-in: 60000"]].concat();
-        check(&stored(true, Some(TtlMs(60_000))), 201, &expiring);
+        assert_headers(&stored(true, Some(TtlMs(60_000))), 201, &expiring);
     }
 
     #[test]
-    fn deletes_say_whether_the_key_was_there() {
-        for (existed, line) in
-            [(true, "steadfast-existed: true"), (false, "steadfast-existed: false")]
-        {
-            let response = written_with(WriteResult::executed([KeyResult::Deleted { existed }]));
-            check(&response, 204, &["cache-control: no-cache", line, "steadfast-revision: 41"]);
+    fn deletes_report_whether_the_key_existed() {
+        for (existed, line) in [(true, "steadfast-existed: true"), (false, "steadfast-existed: false")] {
+            let response = render_write(WriteResult::executed([KeyResult::Deleted { existed }]));
+            assert_headers(&response, 204, &["cache-control: no-cache", line, "steadfast-revision: 41"]);
         }
     }
 
     #[tokio::test]
-    async fn a_failed_condition_answers_with_the_current_version() {
+    async fn a_failed_condition_returns_the_current_version() {
         let more = ["cache-control: no-store", "content-type: application/problem+json"];
-        let response = written_with(WriteResult::ConditionFailed { current: Some(Revision(9)) });
+        let response = render_write(WriteResult::ConditionFailed { current: Some(Revision(9)) });
         let version = ["etag: \"9\"", "steadfast-revision: 9"];
-        check(&response, 412, &[&more[..], &version[..]].concat());
-        let problem = problem(response).await;
+        assert_headers(&response, 412, &[&more[..], &version[..]].concat());
+        let problem = parse_problem(response).await;
         assert_eq!(problem.code, "precondition-failed");
         assert!(problem.detail.contains("\"9\""), "{}", problem.detail);
-        check(&written_with(WriteResult::ConditionFailed { current: None }), 412, &more);
+        assert_headers(&render_write(WriteResult::ConditionFailed { current: None }), 412, &more);
     }
 
     #[test]
-    fn an_unknown_leader_is_left_out() {
-        let answer = ShardResponse {
-            header: ResponseHeader { leader: None, ..origin() },
-            ..read_answer(found(None))
+    fn leader_header_is_omitted_when_unknown() {
+        let response = ShardResponse {
+            header: ResponseHeader { leader: None, ..sample_header() },
+            ..sample_read(sample_value(None))
         };
-        assert!(!read(answer, &Versions::default()).headers().contains_key(header::LEADER));
+        assert!(!read_response(response, &ReadPreconditions::default()).headers().contains_key(header::LEADER));
     }
 
     #[test]
     fn one_allocation_holds_all_headers() {
-        let response = read(read_answer(found(Some(TtlMs(1)))), &Versions::default());
+        let response = read_response(sample_read(sample_value(Some(TtlMs(1)))), &ReadPreconditions::default());
         // The time that it took comes last, once that is known.
         assert!(response.headers().len() < HEADERS_MAX);
     }
@@ -552,13 +530,13 @@ mod tests {
     fn stale_response_reports_its_age() {
         let staleness = std::time::Duration::from_millis(37);
         for (guarantee, name, age) in [
-            (Guarantee::Linearizable, "linearizable", None),
-            (Guarantee::Lease, "lease", None),
-            (Guarantee::Stale { staleness }, "stale", Some("37")),
+            (FreshnessGuarantee::Linearizable, "linearizable", None),
+            (FreshnessGuarantee::Lease, "lease", None),
+            (FreshnessGuarantee::Stale { staleness }, "stale", Some("37")),
         ] {
-            for found in [None, found(None)] {
-                let answer = ShardResponse { guarantee, ..read_answer(found) };
-                let response = read(answer, &Versions::default());
+            for found in [None, sample_value(None)] {
+                let answer = ShardResponse { guarantee, ..sample_read(found) };
+                let response = read_response(answer, &ReadPreconditions::default());
                 let header = |name| response.headers().get(name).and_then(|it| it.to_str().ok());
                 assert_eq!(header(header::CONSISTENCY), Some(name));
                 assert_eq!(header(header::STALENESS_MS), age);
@@ -569,30 +547,30 @@ mod tests {
     #[test]
     fn redirect_keeps_path_and_query_and_names_the_leader() {
         let http = "http://b:7301".to_owned();
-        let known = Redirect { shard: ShardId(1), node: NodeId(2), leads: true, http };
+        let known = Redirect { shard: ShardId(1), node: NodeId(2), is_leader: true, http };
         let asked = Uri::from_static("/v1/kv/a%2Fb?timeout=3s&ttl=60s");
-        let redirect = elsewhere(&known, Route::Redirect, &asked);
+        let redirect = redirect_response(&known, ForwardingMode::Redirect, &asked);
         assert_eq!(redirect.status(), 307);
         assert_eq!(redirect.headers()[LOCATION], "http://b:7301/v1/kv/a%2Fb?timeout=3s&ttl=60s");
-        let local = elsewhere(&known, Route::Local, &asked);
+        let local = redirect_response(&known, ForwardingMode::Local, &asked);
         assert_eq!((local.status().as_u16(), local.headers().get(LOCATION)), (421, None));
         for response in [redirect, local] {
             let headers = response.headers();
             assert_eq!((&headers[header::SHARD], &headers[header::LEADER]), (&1.into(), &2.into()));
             assert_eq!(headers[CACHE_CONTROL], "no-store");
         }
-        let follows = Redirect { leads: false, ..known.clone() };
-        let redirect = elsewhere(&follows, Route::Redirect, &asked);
+        let follows = Redirect { is_leader: false, ..known.clone() };
+        let redirect = redirect_response(&follows, ForwardingMode::Redirect, &asked);
         assert_eq!((redirect.status().as_u16(), redirect.headers().get(LEADER)), (307, None));
         let odd = Redirect { http: "http://b\n:7301".to_owned(), ..known };
-        assert_eq!(elsewhere(&odd, Route::Redirect, &asked).status(), 421);
+        assert_eq!(redirect_response(&odd, ForwardingMode::Redirect, &asked).status(), 421);
     }
 
     #[tokio::test]
-    async fn a_sum_is_json_and_has_its_version_in_headers_too() {
+    async fn increment_returns_json_and_version_headers() {
         let deadline = Some(deadline_in(TtlMs(9)));
         let sum = IncrementResult { value: i64::MAX, created: false, deadline };
-        let response = written_with(WriteResult::executed([KeyResult::Incremented(sum)]));
+        let response = render_write(WriteResult::executed([KeyResult::Incremented(sum)]));
         let more = [
             "cache-control: no-cache",
             "content-type: application/json",
@@ -600,8 +578,8 @@ mod tests {
             "steadfast-expires-in: 9",
             "steadfast-revision: 41",
         ];
-        check(&response, 200, &more);
-        let json: serde_json::Value = serde_json::from_slice(&body(response).await).expect("JSON");
+        assert_headers(&response, 200, &more);
+        let json: serde_json::Value = serde_json::from_slice(&body_bytes(response).await).expect("JSON");
         let expected = serde_json::json!({
             "value": "9223372036854775807", "created": false, "revision": "41", "expires_in_ms": 9
         });
@@ -612,13 +590,13 @@ mod tests {
     async fn failed_increment_is_a_conflict_with_a_code() {
         for (why, code) in [
             (IncrementError::NotANumber, "not-a-number"),
-            (IncrementError::PastBound { current: 7 }, "past-bound"),
+            (IncrementError::OutOfBounds { current: 7 }, "past-bound"),
             (IncrementError::Overflow { current: i64::MAX }, "overflow"),
         ] {
-            let response = written_with(aborted(why));
+            let response = render_write(aborted_increment_result(why));
             assert_eq!(response.status(), 409);
             assert_eq!(response.headers().get("steadfast-applied"), Some(&41.into()));
-            let problem = problem(response).await;
+            let problem = parse_problem(response).await;
             assert_eq!(problem.code, code);
             assert!(problem.hint.is_some());
         }
@@ -626,19 +604,18 @@ mod tests {
 
     #[tokio::test]
     async fn counter_at_its_bound_reports_when_it_resets() {
-        let answer = write_answer(aborted(IncrementError::PastBound { current: 7 }));
-        for response in [written(&answer, Some(1_001)), transacted(&answer, Some(1_001))] {
+        let answer = sample_write(aborted_increment_result(IncrementError::OutOfBounds { current: 7 }));
+        for response in [write_response(&answer, Some(1_001)), render_txn_response(&answer, Some(1_001))] {
             assert_eq!(response.headers().get("retry-after"), Some(&2.into()));
-            assert_eq!(problem(response).await.expires_in_ms, Some(1_001));
+            assert_eq!(parse_problem(response).await.expires_in_ms, Some(1_001));
         }
     }
 
-    /// Reading a collection as a value names the right command.
     #[tokio::test]
-    async fn a_collection_is_no_value() {
-        let held = Held::Collection(Kind::SortedSet);
-        let found = Some(Found { held, revision: Revision(7), expires_in: None });
-        let response = read(read_answer(found), &Versions::default());
+    async fn reading_a_collection_as_a_value_names_the_right_command() {
+        let content = ValueOrType::Collection(ValueType::SortedSet);
+        let found = Some(FoundKey { content, revision: Revision(7), expires_in: None });
+        let response = read_response(sample_read(found), &ReadPreconditions::default());
         assert_eq!(response.status(), 409);
         assert_eq!(response.headers()[REVISION], "7");
         let body = to_bytes(response.into_body(), 1_000).await.expect("short");

@@ -6,7 +6,7 @@ pub fn literal_prefix(pattern: &[u8]) -> &[u8] {
 }
 
 /// Whether a text matches a pattern of `*`, `?`, `[a-c]`, `[^a]` and `\`.
-pub fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
+pub fn glob_matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
     // Where the last `*` was, and up to where of the text it has been tried.
     let mut star: Option<(&[u8], &[u8])> = None;
     loop {
@@ -17,7 +17,7 @@ pub fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
                 pattern = rest;
                 continue;
             }
-            ([_, ..], [byte, after @ ..]) => one(pattern, *byte).map(|rest| (rest, after)),
+            ([_, ..], [byte, after @ ..]) => match_byte(pattern, *byte).map(|rest| (rest, after)),
             (_, []) | ([], _) => None,
         };
         match (matched, star) {
@@ -32,7 +32,7 @@ pub fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
 }
 
 /// Matches one byte, and returns the rest of the pattern.
-fn one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
+fn match_byte(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     match pattern {
         [b'?', rest @ ..] => Some(rest),
         [b'\\', escaped, rest @ ..] => (*escaped == byte).then_some(rest),
@@ -74,13 +74,13 @@ mod tests {
     fn patterns_match_as_in_redis() {
         let yes = ["*", "user:*", "u*r:*2", "user:4?", "user:[0-9]2", "user:[^5]2", "us\\er:42"];
         for pattern in yes {
-            assert!(matches(pattern.as_bytes(), b"user:42"), "{pattern}");
+            assert!(glob_matches(pattern.as_bytes(), b"user:42"), "{pattern}");
         }
         for pattern in ["", "user", "user:?", "user:[5-9]2", "*3", "user:\\*", "*user:422"] {
-            assert!(!matches(pattern.as_bytes(), b"user:42"), "{pattern}");
+            assert!(!glob_matches(pattern.as_bytes(), b"user:42"), "{pattern}");
         }
-        assert!(matches(b"a[", b"a[") || !matches(b"a[", b"a["), "an open set ends somehow");
+        assert!(glob_matches(b"a[", b"a[") || !glob_matches(b"a[", b"a["), "an open set ends somehow");
         // Many stars take no time.
-        assert!(!matches(&b"*a".repeat(50), &[b'a'; 49]));
+        assert!(!glob_matches(&b"*a".repeat(50), &[b'a'; 49]));
     }
 }

@@ -7,7 +7,7 @@ use std::io::{self, BufRead, Chain, Read};
 
 use csv::{ByteRecord, Reader, ReaderBuilder};
 
-use super::error::{LINE_BYTES_MAX, ParseError};
+use super::error::{ImportParseError, LINE_BYTES_MAX};
 use crate::api::bulk::Line;
 use crate::api::duration::parse_ms;
 
@@ -16,36 +16,35 @@ const DELIMITERS: &[u8] = b",;\t";
 const SAMPLE_ROWS: usize = 100;
 const HEADER: &str = "add a header line: key,value";
 /// What columns may be called. Those without a name are left out.
-const NAMES: [&str; 8] = ["key", "value", "key64", "value64", "ttl", "ttl_ms", "expires_at_ms", ""];
+const COLUMN_NAMES: [&str; 8] = ["key", "value", "key64", "value64", "ttl", "ttl_ms", "expires_at_ms", ""];
 /// A sentinel appended to the table: alone in a row it marks the end, inside a field it reveals an
 /// unclosed quote.
-const END: &[u8] = b"\n\0";
+const END_SENTINEL: &[u8] = b"\n\0";
 
-pub(super) struct Table<R> {
-    rows: Rows<R>,
-    dialect: Dialect,
+pub(super) struct CsvKeyReader<R> {
+    rows: CsvRowReader<R>,
+    dialect: CsvDialect,
     row: ByteRecord,
 }
 
-type Rows<R> = Reader<LineByLine<Chain<R, &'static [u8]>>>;
+type CsvRowReader<R> = Reader<LineByLineReader<Chain<R, &'static [u8]>>>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Dialect {
+struct CsvDialect {
     delimiter: u8,
     /// How many rows stand before the first key.
-    skip: usize,
+    skip_rows: usize,
     /// What the columns hold. Those without a name are empty.
     columns: Vec<String>,
-    has_names: bool,
-    /// Whether spaces around a field are no part of it.
-    trims: bool,
+    has_header: bool,
+    trims_spaces: bool,
 }
 
-/// A row that is only looked at, with the number of its line.
-type Sample = (u64, Vec<String>);
+/// A row used to detect the dialect, with its line number.
+type CsvSampleRow = (u64, Vec<String>);
 
 /// Yields text line by line, so the CSV reader never buffers past its current row.
-struct LineByLine<R> {
+struct LineByLineReader<R> {
     text: R,
     /// The number of the line that was given last, or a part of it.
     line: u64,
@@ -54,7 +53,7 @@ struct LineByLine<R> {
     left_bytes: u64,
 }
 
-impl<R: BufRead> Read for LineByLine<R> {
+impl<R: BufRead> Read for LineByLineReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let there = self.text.fill_buf()?;
         let there = &there[..there.len().min(buffer.len())];
@@ -67,27 +66,29 @@ impl<R: BufRead> Read for LineByLine<R> {
             self.is_over = end.is_some();
         }
         let left_bytes = self.left_bytes.checked_sub(count as u64);
-        self.left_bytes = left_bytes.ok_or_else(|| {
-            io::Error::other("a row is too long for any key and value; is a quote left open?")
-        })?;
+        self.left_bytes = left_bytes
+            .ok_or_else(|| io::Error::other("a row is too long for any key and value; is a quote left open?"))?;
         Ok(count)
     }
 }
 
-fn reader<R: BufRead>(text: R, delimiter: u8) -> Rows<R> {
-    let (text, left_bytes) = (text.chain(END), LINE_BYTES_MAX);
-    let text = LineByLine { text, line: 0, is_over: true, left_bytes };
+fn new_csv_reader<R: BufRead>(text: R, delimiter: u8) -> CsvRowReader<R> {
+    let (text, left_bytes) = (text.chain(END_SENTINEL), LINE_BYTES_MAX);
+    let text = LineByLineReader { text, line: 0, is_over: true, left_bytes };
     ReaderBuilder::new().has_headers(false).flexible(true).delimiter(delimiter).from_reader(text)
 }
 
 /// Reads the next row that is not empty. Returns the number of its first line.
-fn next<R: BufRead>(rows: &mut Rows<R>, row: &mut ByteRecord) -> Result<Option<u64>, ParseError> {
+fn read_next_row<R: BufRead>(
+    rows: &mut CsvRowReader<R>,
+    row: &mut ByteRecord,
+) -> Result<Option<u64>, ImportParseError> {
     loop {
         rows.get_mut().left_bytes = LINE_BYTES_MAX;
         let read = rows.read_byte_record(row);
         let end = rows.get_ref().line;
-        let more = read.map_err(|error| ParseError::unreadable(end, &error.into()))?;
-        if !more || (row.len() == 1 && row[0] == END[1..]) {
+        let more = read.map_err(|error| ImportParseError::from_io_error(end, &error.into()))?;
+        if !more || (row.len() == 1 && row[0] == END_SENTINEL[1..]) {
             return Ok(None);
         }
         if row.iter().any(|field| !field.trim_ascii().is_empty()) {
@@ -97,38 +98,37 @@ fn next<R: BufRead>(rows: &mut Rows<R>, row: &mut ByteRecord) -> Result<Option<u
     }
 }
 
-impl<R: BufRead> Table<R> {
+impl<R: BufRead> CsvKeyReader<R> {
     /// Reads a table that begins with `head`.
-    pub(super) fn new(text: R, head: &[u8], is_whole: bool) -> Result<Self, ParseError> {
-        let dialect = Dialect::of(head, is_whole)?;
-        let (mut rows, mut row) = (reader(text, dialect.delimiter), ByteRecord::new());
-        for _ in 0..dialect.skip {
-            next(&mut rows, &mut row)?;
+    pub(super) fn new(text: R, head: &[u8], is_whole: bool) -> Result<Self, ImportParseError> {
+        let dialect = CsvDialect::detect(head, is_whole)?;
+        let (mut rows, mut row) = (new_csv_reader(text, dialect.delimiter), ByteRecord::new());
+        for _ in 0..dialect.skip_rows {
+            read_next_row(&mut rows, &mut row)?;
         }
         Ok(Self { rows, dialect, row })
     }
 
-    /// Whether it names its columns.
-    pub(super) fn has_names(&self) -> bool {
-        self.dialect.has_names
+    pub(super) fn has_header(&self) -> bool {
+        self.dialect.has_header
     }
 
     /// Returns the next key, and on which line it begins.
-    pub(super) fn next(&mut self) -> Result<Option<(u64, Line)>, ParseError> {
-        let Some(at) = next(&mut self.rows, &mut self.row)? else { return Ok(None) };
-        if self.row.iter().next_back().is_some_and(|field| field.ends_with(END)) {
-            return Err(ParseError::new(at, "a quote is opened and not closed", "close it"));
+    pub(super) fn next_key(&mut self) -> Result<Option<(u64, Line)>, ImportParseError> {
+        let Some(at) = read_next_row(&mut self.rows, &mut self.row)? else { return Ok(None) };
+        if self.row.iter().next_back().is_some_and(|field| field.ends_with(END_SENTINEL)) {
+            return Err(ImportParseError::new(at, "a quote is opened and not closed", "close it"));
         }
         let mut line = Line::default();
         for (i, field) in self.row.iter().enumerate() {
-            let text = text(at, field)?;
+            let text = field_as_utf8(at, field)?;
             if text.starts_with(' ') && text.trim_start().starts_with('"') {
                 let why = "a quote follows a space, so it would be part of the value";
-                return Err(ParseError::new(at, why, "remove the spaces after the commas"));
+                return Err(ImportParseError::new(at, why, "remove the spaces after the commas"));
             }
-            let text = if self.dialect.trims { text.trim() } else { text };
+            let text = if self.dialect.trims_spaces { text.trim() } else { text };
             let name = self.dialect.columns.get(i).map_or("", String::as_str);
-            set(&mut line, name, text).map_err(|why| ParseError::of_key(at, &why))?;
+            set_column_value(&mut line, name, text).map_err(|why| ImportParseError::invalid_key(at, &why))?;
         }
         // Of two columns for the same each row fills one.
         line.key.take_if(|key| key.is_empty() && line.key64.is_some());
@@ -137,10 +137,8 @@ impl<R: BufRead> Table<R> {
     }
 }
 
-/// Records what a column says.
-fn set(line: &mut Line, name: &str, text: &str) -> Result<(), String> {
-    let number =
-        || text.trim().parse().map_err(|_no_number| format!("{name} is not a number: {text}"));
+fn set_column_value(line: &mut Line, name: &str, text: &str) -> Result<(), String> {
+    let number = || text.trim().parse().map_err(|_no_number| format!("{name} is not a number: {text}"));
     match name {
         "key" => line.key = Some(text.to_owned()),
         "value" => line.value = Some(text.to_owned()),
@@ -162,21 +160,19 @@ fn set(line: &mut Line, name: &str, text: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn text(line: u64, field: &[u8]) -> Result<&str, ParseError> {
-    std::str::from_utf8(field).map_err(|_bytes| ParseError::not_utf8(line))
+fn field_as_utf8(line: u64, field: &[u8]) -> Result<&str, ImportParseError> {
+    std::str::from_utf8(field).map_err(|_bytes| ImportParseError::not_utf8(line))
 }
 
-impl Dialect {
+impl CsvDialect {
     /// Detects the dialect from the first rows.
-    fn of(head: &[u8], is_whole: bool) -> Result<Self, ParseError> {
+    fn detect(head: &[u8], is_whole: bool) -> Result<Self, ImportParseError> {
         // Excel's `sep=` line.
         let told = head.strip_prefix(b"sep=").and_then(|rest| rest.first());
         let skip = usize::from(told.is_some());
         let delimiters = told.map_or(DELIMITERS, std::slice::from_ref);
-        let samples: Vec<_> = delimiters
-            .iter()
-            .map(|delimiter| (*delimiter, sample(head, *delimiter, is_whole)))
-            .collect();
+        let samples: Vec<_> =
+            delimiters.iter().map(|delimiter| (*delimiter, sample_rows(head, *delimiter, is_whole))).collect();
         for (delimiter, rows) in &samples {
             let Some(at) = rows.iter().skip(skip).position(|(_, row)| is_header(row)) else {
                 continue;
@@ -186,66 +182,57 @@ impl Dialect {
                 let why = "it looks like a header, but is not the first line";
                 let fix = "remove the lines above it; if it is really a key, add a header \
                      line at the top";
-                return Err(ParseError::new(*line, why, fix));
+                return Err(ImportParseError::new(*line, why, fix));
             }
             let columns = names.iter().map(|name| name.trim().to_lowercase());
-            let columns = known(*line, columns.collect())?;
-            let trims = names.iter().any(|name| name.trim() != name);
-            return Ok(Self {
-                delimiter: *delimiter,
-                skip: skip + 1,
-                columns,
-                has_names: true,
-                trims,
-            });
+            let columns = validate_column_names(*line, columns.collect())?;
+            let trims_spaces = names.iter().any(|name| name.trim() != name);
+            return Ok(Self { delimiter: *delimiter, skip_rows: skip + 1, columns, has_header: true, trims_spaces });
         }
-        let first =
-            samples.iter().find_map(|(_, rows)| rows.get(skip).filter(|it| is_partial(&it.1)));
+        let first = samples.iter().find_map(|(_, rows)| rows.get(skip).filter(|it| is_partial_header(&it.1)));
         if let Some((line, _)) = first {
             let why = "it looks like a header, but lacks a key or value column";
             let fix = "name the columns key and value; if it is really a key, add the header \
                  `key,value` above it";
-            return Err(ParseError::new(*line, why, fix));
+            return Err(ImportParseError::new(*line, why, fix));
         }
-        Self::without_names(&samples, skip)
+        Self::detect_headerless(&samples, skip)
     }
 
     /// Detects the dialect of a key-value table without a header.
-    fn without_names(samples: &[(u8, Vec<Sample>)], skip: usize) -> Result<Self, ParseError> {
-        let is_pair = |(_, row): &Sample| {
-            2 <= row.len() && row[2..].iter().all(|more| more.trim().is_empty())
-        };
-        let fits = samples.iter().filter(|(_, rows)| rows.iter().skip(skip).all(is_pair));
+    fn detect_headerless(samples: &[(u8, Vec<CsvSampleRow>)], skip_rows: usize) -> Result<Self, ImportParseError> {
+        let is_pair = |(_, row): &CsvSampleRow| 2 <= row.len() && row[2..].iter().all(|more| more.trim().is_empty());
+        let fits = samples.iter().filter(|(_, rows)| rows.iter().skip(skip_rows).all(is_pair));
         let (delimiter, rows) = match fits.collect::<Vec<_>>()[..] {
             [(delimiter, rows)] => (*delimiter, rows),
             [] => {
                 let rows = samples.first().map_or(&[][..], |(_, rows)| rows);
-                let odd = rows.iter().skip(skip).find(|row| !is_pair(row));
+                let odd = rows.iter().skip(skip_rows).find(|row| !is_pair(row));
                 let (line, count) = odd.map_or((1, 0), |(line, row)| (*line, row.len()));
                 let why = format!("it has {count} columns, not a key and a value");
-                return Err(ParseError::new(line, &why, HEADER));
+                return Err(ImportParseError::new(line, &why, HEADER));
             }
             _ => {
                 let why = "its delimiter is ambiguous: more than one gives two columns";
-                return Err(ParseError::new(1 + skip as u64, why, HEADER));
+                return Err(ImportParseError::new(1 + skip_rows as u64, why, HEADER));
             }
         };
-        if rows.iter().skip(skip).all(|(_, row)| row[1].starts_with(' ')) {
+        if rows.iter().skip(skip_rows).all(|(_, row)| row[1].starts_with(' ')) {
             let why = "every value starts with a space";
             let fix = "add the header `key,value` to keep the spaces, or `key, value` to drop them";
-            return Err(ParseError::new(1 + skip as u64, why, fix));
+            return Err(ImportParseError::new(1 + skip_rows as u64, why, fix));
         }
         let columns = vec!["key".to_owned(), "value".to_owned()];
-        Ok(Self { delimiter, skip, columns, has_names: false, trims: false })
+        Ok(Self { delimiter, skip_rows, columns, has_header: false, trims_spaces: false })
     }
 }
 
 /// Returns the first rows that are not empty, each with its line, as they are with this delimiter.
-fn sample(head: &[u8], delimiter: u8, is_whole: bool) -> Vec<Sample> {
-    let mut rows = reader(head, delimiter);
+fn sample_rows(head: &[u8], delimiter: u8, is_whole: bool) -> Vec<CsvSampleRow> {
+    let mut rows = new_csv_reader(head, delimiter);
     let (mut row, mut found) = (ByteRecord::new(), Vec::new());
     while found.len() < SAMPLE_ROWS
-        && let Ok(Some(line)) = next(&mut rows, &mut row)
+        && let Ok(Some(line)) = read_next_row(&mut rows, &mut row)
     {
         let fields = row.iter().map(|field| String::from_utf8_lossy(field).into_owned());
         found.push((line, fields.collect()));
@@ -263,23 +250,23 @@ fn is_header(row: &[String]) -> bool {
 }
 
 /// Whether a row looks like an incomplete header rather than data.
-fn is_partial(row: &[String]) -> bool {
+fn is_partial_header(row: &[String]) -> bool {
     let is_name = |field: &String| {
         let field = field.trim();
-        !field.is_empty() && NAMES.iter().any(|name| field.eq_ignore_ascii_case(name))
+        !field.is_empty() && COLUMN_NAMES.iter().any(|name| field.eq_ignore_ascii_case(name))
     };
     1 < row.len() && row.iter().all(is_name)
 }
 
 /// Returns the names, if each is one that an import knows, once.
-fn known(line: u64, names: Vec<String>) -> Result<Vec<String>, ParseError> {
+fn validate_column_names(line: u64, names: Vec<String>) -> Result<Vec<String>, ImportParseError> {
     for (i, name) in names.iter().enumerate() {
         let is_twice = !name.is_empty() && names[..i].contains(name);
-        if is_twice || !NAMES.contains(&name.as_str()) {
+        if is_twice || !COLUMN_NAMES.contains(&name.as_str()) {
             let why = format!("unknown column {name:?}");
             let fix = "remove it; the supported columns are key, value, ttl, ttl_ms, \
                        expires_at_ms, and key64 and value64 for base64url";
-            return Err(ParseError::new(line, &why, fix));
+            return Err(ImportParseError::new(line, &why, fix));
         }
     }
     Ok(names)

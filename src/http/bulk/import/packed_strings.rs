@@ -10,21 +10,20 @@ use steadfast_cli::api::key::from_key64;
 
 /// Byte strings, read from a JSON array of strings, integers and `{"base64url": ..}`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Words {
+pub(super) struct PackedStrings {
     bytes: Vec<u8>,
-    /// Where each word ends.
+    /// Where each string ends.
     ends: Vec<u32>,
 }
 
-/// Reads one word, and appends it.
-struct Append<'a>(&'a mut Words);
+struct PackedStringSeed<'a>(&'a mut PackedStrings);
 
 #[derive(Deserialize)]
-struct Encoded {
+struct Base64Item {
     base64url: String,
 }
 
-impl Words {
+impl PackedStrings {
     pub(super) fn len(&self) -> usize {
         self.ends.len()
     }
@@ -39,13 +38,13 @@ impl Words {
     }
 }
 
-impl<'de> Deserialize<'de> for Words {
+impl<'de> Deserialize<'de> for PackedStrings {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_seq(Self::default())
     }
 }
 
-impl<'de> Visitor<'de> for Words {
+impl<'de> Visitor<'de> for PackedStrings {
     type Value = Self;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -53,14 +52,14 @@ impl<'de> Visitor<'de> for Words {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<Self, A::Error> {
-        while items.next_element_seed(Append(&mut self))?.is_some() {
+        while items.next_element_seed(PackedStringSeed(&mut self))?.is_some() {
             self.ends.push(u32::try_from(self.bytes.len()).expect("a line has a few MiB"));
         }
         Ok(self)
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Append<'_> {
+impl<'de> DeserializeSeed<'de> for PackedStringSeed<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -68,7 +67,7 @@ impl<'de> DeserializeSeed<'de> for Append<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Append<'_> {
+impl<'de> Visitor<'de> for PackedStringSeed<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -89,7 +88,7 @@ impl<'de> Visitor<'de> for Append<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<(), A::Error> {
-        let Encoded { base64url } = Encoded::deserialize(MapAccessDeserializer::new(fields))?;
+        let Base64Item { base64url } = Base64Item::deserialize(MapAccessDeserializer::new(fields))?;
         let bytes = from_key64(base64url.as_bytes());
         self.0.bytes.extend(bytes.ok_or_else(|| Error::custom("an item is not base64url"))?);
         Ok(())
@@ -103,10 +102,10 @@ mod tests {
     #[test]
     fn items_are_strings_integers_or_encoded_bytes() {
         let text = r#"["a\n", "", -7, 8, {"base64url": "_w"}]"#;
-        let words: Words = serde_json::from_str(text).unwrap();
+        let words: PackedStrings = serde_json::from_str(text).unwrap();
         assert_eq!(Vec::from_iter(words.iter()), [&b"a\n"[..], b"", b"-7", b"8", b"\xff"]);
         for bad in ["null", "1.5", "true", "[1]", "{}", r#"{"base64url": "+"}"#] {
-            assert!(serde_json::from_str::<Words>(&format!("[{bad}]")).is_err(), "{bad}");
+            assert!(serde_json::from_str::<PackedStrings>(&format!("[{bad}]")).is_err(), "{bad}");
         }
     }
 }

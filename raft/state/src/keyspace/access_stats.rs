@@ -1,4 +1,4 @@
-//! Key usage counts, for [`super::eviction`]. Replicas must agree on them, so they are part of the state.
+//! Key usage counts, for [`super::get_or_set_eviction`]. Replicas must agree on them, so they are part of the state.
 //!
 //! ```text
 //!              a use        counts decay
@@ -19,102 +19,100 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::event::{Effect, Event};
-use super::sketch::{COUNT_MAX, Decay, Sketch};
-use crate::entry::eviction::Order;
-use crate::values::sequence::Sequence;
+use super::event::{KeyEffect, KeyEvent};
+use super::sketch::{COUNT_MAX, FrequencySketch, SketchDecay};
+use crate::entry::eviction::EvictionOrder;
+use crate::values::sequence::ItemSequence;
 
 /// Counters for each key that is stored.
 const COUNTERS_PER_KEY: usize = 8;
 /// The same for S3-FIFO, which must distinguish one use from none.
 const FIFO_COUNTERS_PER_KEY: usize = 24;
 /// LFU: uses per stored key after which all counts are halved.
-const HALVED_AFTER: u64 = 16;
+const LFU_HALVING_USES: u64 = 16;
 /// LRU: decrements of all counts per pass of one use per stored key.
-const LOWERED_TIMES: u64 = 2;
+const LRU_DECAYS: u64 = 2;
 /// S3-FIFO: decays of a sketch while as many keys are promoted, or become ghosts, as are stored.
 const FIFO_DECAYS: u64 = 4;
 /// Decays after which a ghost is forgotten.
 const GHOST_DECAYS: u8 = 3;
 
-/// How the keys of a shard, or of a namespace, are used.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Uses {
+pub struct AccessStats {
     /// Frequency or recency.
-    pub counts: Sketch,
+    pub counts: FrequencySketch,
     /// S3-FIFO: keys recently evicted from the small queue.
-    pub ghosts: Sketch,
+    pub ghosts: FrequencySketch,
     /// S3-FIFO: the newest keys, oldest first. Some may be gone.
-    pub small: Sequence,
+    pub small_queue: ItemSequence,
 }
 
 /// Returns the hash that identifies a key in the sketches.
 #[expect(clippy::cast_possible_truncation, reason = "half of a hash is enough")]
-pub fn hash(key: &[u8]) -> u32 {
+pub fn key_hash(key: &[u8]) -> u32 {
     xxh3_64(key) as u32
 }
 
-impl Uses {
+impl AccessStats {
     /// Returns the frequency or recency of the key with this hash.
-    pub fn of(&self, hash: u32) -> u8 {
-        self.counts.of(hash)
+    pub fn estimate(&self, hash: u32) -> u8 {
+        self.counts.estimate(hash)
     }
 
-    /// Whether it has anything that only S3-FIFO needs.
-    pub fn has_queues(&self) -> bool {
-        !self.small.is_empty() || !self.ghosts.pages().is_empty()
+    pub(crate) fn has_s3_fifo_state(&self) -> bool {
+        !self.small_queue.is_empty() || !self.ghosts.pages().is_empty()
     }
 
     /// Counts a use of each of these keys. `keys` is the number stored; aging assumes at least `keys_min`.
-    pub fn add(
+    pub fn record_accesses(
         &mut self,
-        order: Order,
+        order: EvictionOrder,
         hashes: impl Iterator<Item = u32>,
         keys: usize,
         keys_min: u64,
     ) {
-        let is_fifo = order == Order::S3Fifo;
-        if !is_fifo && self.has_queues() {
-            (self.ghosts, self.small) = Default::default();
+        let is_fifo = order == EvictionOrder::S3Fifo;
+        if !is_fifo && self.has_s3_fifo_state() {
+            (self.ghosts, self.small_queue) = Default::default();
         }
         self.counts.reserve(keys * if is_fifo { FIFO_COUNTERS_PER_KEY } else { COUNTERS_PER_KEY });
         let mut uses = 0;
         for hash in hashes {
-            let count = if order == Order::Lru { COUNT_MAX } else { self.of(hash) + 1 };
-            self.counts.raise(hash, count);
+            let count = if order == EvictionOrder::Lru { COUNT_MAX } else { self.estimate(hash) + 1 };
+            self.counts.raise_to(hash, count);
             uses += 1;
         }
         let keys = keys_min.max(keys as u64);
         match order {
-            Order::Lfu => self.counts.age(uses, keys * HALVED_AFTER, Decay::Halve),
-            Order::Lru => self.counts.age(uses, keys / LOWERED_TIMES, Decay::Decrement),
-            Order::S3Fifo | Order::Random | Order::Ttl => {}
+            EvictionOrder::Lfu => self.counts.age(uses, keys * LFU_HALVING_USES, SketchDecay::Halve),
+            EvictionOrder::Lru => self.counts.age(uses, keys / LRU_DECAYS, SketchDecay::Decrement),
+            EvictionOrder::S3Fifo | EvictionOrder::Random | EvictionOrder::Ttl => {}
         }
     }
 
     /// S3-FIFO: a new key joins the small queue, unless it is a ghost. Writing an existing key counts as a use.
-    pub(super) fn note_write(&mut self, event: &Event, keys: usize) {
-        let Effect::Put { created, .. } = event.effect else { return };
-        let hash = hash(event.key.as_bytes());
-        if created && self.ghosts.of(hash) == 0 {
-            self.small.push(event.key.as_bytes());
+    pub(super) fn record_write(&mut self, event: &KeyEvent, keys: usize) {
+        let KeyEffect::Put { created, .. } = event.effect else { return };
+        let hash = key_hash(event.key.as_bytes());
+        if created && self.ghosts.estimate(hash) == 0 {
+            self.small_queue.push(event.key.as_bytes());
         } else if created {
-            self.note_promotion(keys);
-        } else if 0 < self.of(hash) || !event.operation.contains("EXPIRE") {
+            self.record_promotion(keys);
+        } else if 0 < self.estimate(hash) || !event.operation.contains("EXPIRE") {
             // Collections get their first time to live by a second command.
-            self.add(Order::S3Fifo, [hash].into_iter(), keys, 0);
+            self.record_accesses(EvictionOrder::S3Fifo, [hash].into_iter(), keys, 0);
         }
     }
 
     /// S3-FIFO: a key was evicted from the small queue.
     pub(super) fn add_ghost(&mut self, hash: u32, keys: usize) {
         self.ghosts.reserve(keys * FIFO_COUNTERS_PER_KEY);
-        self.ghosts.raise(hash, GHOST_DECAYS);
-        self.ghosts.age(1, keys as u64 / FIFO_DECAYS, Decay::Decrement);
+        self.ghosts.raise_to(hash, GHOST_DECAYS);
+        self.ghosts.age(1, keys as u64 / FIFO_DECAYS, SketchDecay::Decrement);
     }
 
     /// S3-FIFO: a key was promoted to the main part. Keys that merely overflow into it in a burst cause no aging.
-    pub(super) fn note_promotion(&mut self, keys: usize) {
-        self.counts.age(1, keys as u64 / FIFO_DECAYS, Decay::Halve);
+    pub(super) fn record_promotion(&mut self, keys: usize) {
+        self.counts.age(1, keys as u64 / FIFO_DECAYS, SketchDecay::Halve);
     }
 }

@@ -8,25 +8,25 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::style::Style;
-use super::table::fitted;
-use super::units::utc;
+use super::style::TerminalStyle;
+use super::table::table_fitted_to_width;
+use super::units::format_utc;
 use crate::exit::Exit;
 
 /// Keys from data directories.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Stopped {
+pub struct OfflineExportSummary {
     pub keys: u64,
     /// Where to; `None`: to standard output.
     pub file: Option<PathBuf>,
-    pub shards: Vec<Shard>,
+    pub shards: Vec<OfflineShardSummary>,
     /// Shards that the cluster has and these directories have not.
-    pub missing: Vec<Missing>,
+    pub missing: Vec<MissingShard>,
 }
 
 /// A shard, as its most advanced replica has it.
 #[derive(Clone, Debug, Serialize)]
-pub struct Shard {
+pub struct OfflineShardSummary {
     pub shard: u32,
     /// The node whose replica was read.
     pub node: u32,
@@ -47,33 +47,33 @@ pub struct Shard {
 
 /// A shard of which nothing was read.
 #[derive(Clone, Debug, Serialize)]
-pub struct Missing {
+pub struct MissingShard {
     pub shard: u32,
     /// The nodes that have it, by the cluster's map.
     pub nodes: Vec<u32>,
 }
 
-impl Stopped {
-    pub(super) fn exit(&self) -> Exit {
+impl OfflineExportSummary {
+    pub(super) fn exit_code(&self) -> Exit {
         if self.missing.is_empty() { Exit::Done } else { Exit::Unhealthy }
     }
 
-    pub(super) fn write_table(&self, style: Style, out: &mut dyn Write) -> io::Result<()> {
+    pub(super) fn write_table(&self, style: TerminalStyle, out: &mut dyn Write) -> io::Result<()> {
         let Some(file) = &self.file else { return Ok(()) };
-        writeln!(out, "exported {} keys to {}\n\n{}", self.keys, file.display(), self.table(style))
+        writeln!(out, "exported {} keys to {}\n\n{}", self.keys, file.display(), self.to_table(style))
     }
 
     /// Reports how complete the export is, plus the summary if the lines went to standard output.
-    pub(super) fn remarks(&self) -> Option<String> {
+    pub(super) fn stderr_message(&self) -> Option<String> {
         let mut said = Vec::new();
         if self.file.is_none() {
-            let style = Style { terminal: false, colour: false, unicode: false, width: None };
-            said.push(format!("exported {} keys\n\n{}\n", self.keys, self.table(style)));
+            let style = TerminalStyle { is_terminal: false, colour: false, unicode: false, width: None };
+            said.push(format!("exported {} keys\n\n{}\n", self.keys, self.to_table(style)));
         }
         let shards = self.shards.iter();
         let damaged = shards.clone().flat_map(|shard| &shard.damaged);
         said.extend(damaged.map(|what| format!("warning: {what}; older data was used instead")));
-        for Missing { shard, nodes } in &self.missing {
+        for MissingShard { shard, nodes } in &self.missing {
             let nodes: Vec<_> = nodes.iter().map(|node| format!("n{node}")).collect();
             let nodes = nodes.join(", ");
             said.push(format!(
@@ -83,7 +83,7 @@ impl Stopped {
         }
         let (with, without): (Vec<_>, Vec<_>) =
             shards.filter(|shard| 0 < shard.uncommitted).partition(|shard| shard.with_uncommitted);
-        let entries = |of: &[&Shard]| match of.iter().map(|shard| shard.uncommitted).sum::<u64>() {
+        let entries = |of: &[&OfflineShardSummary]| match of.iter().map(|shard| shard.uncommitted).sum::<u64>() {
             1 => "1 later entry".to_owned(),
             count => format!("{count} later entries"),
         };
@@ -105,32 +105,31 @@ impl Stopped {
         Some(said.join("\n"))
     }
 
-    pub(super) fn raw(&self) -> Vec<u8> {
+    pub(super) fn to_raw(&self) -> Vec<u8> {
         let count = self.file.as_ref().map(|_file| self.keys.to_string());
         count.unwrap_or_default().into_bytes()
     }
 
-    fn table(&self, style: Style) -> String {
-        let row = |shard: &Shard| {
+    fn to_table(&self, style: TerminalStyle) -> String {
+        let row = |shard: &OfflineShardSummary| {
             vec![
                 format!("s{}", shard.shard),
                 format!("n{}", shard.node),
                 shard.keys.to_string(),
                 shard.entry.to_string(),
                 shard.uncommitted.to_string(),
-                utc(shard.as_of_ms),
-                age(Duration::from_millis(shard.age_ms)),
+                format_utc(shard.as_of_ms),
+                format_age(Duration::from_millis(shard.age_ms)),
             ]
         };
-        let header =
-            ["SHARD", "FROM", "KEYS", "UP TO ENTRY", "UNCOMMITTED", "LAST WRITE (UTC)", "AGE"];
+        let header = ["SHARD", "FROM", "KEYS", "UP TO ENTRY", "UNCOMMITTED", "LAST WRITE (UTC)", "AGE"];
         let numbers = ["KEYS", "UP TO ENTRY", "UNCOMMITTED"];
-        fitted(&header, self.shards.iter().map(row).collect(), &numbers, style)
+        table_fitted_to_width(&header, self.shards.iter().map(row).collect(), &numbers, style)
     }
 }
 
 /// Writes an age in its two largest units.
-fn age(age: Duration) -> String {
+fn format_age(age: Duration) -> String {
     let s = age.as_secs();
     match s {
         0..60 => format!("{s}s"),

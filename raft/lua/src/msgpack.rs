@@ -5,36 +5,35 @@ use std::rc::Rc;
 use bytes::Buf;
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
-use super::{Running, raised};
+use super::{ScriptRunState, error_with_location};
 
 /// Maximum table nesting. Deeper tables are packed as nil.
 const DEPTH_MAX: usize = 16;
 /// The same for unpacking: each level uses the thread's stack.
 const UNPACKED_DEPTH_MAX: usize = 128;
-const MISSING: &str = "Missing bytes in input.";
-const BAD: &str = "Bad data format in input.";
+const MISSING_BYTES: &str = "Missing bytes in input.";
+const BAD_FORMAT: &str = "Bad data format in input.";
 
-pub(super) fn library(lua: &Lua, running: &Rc<Running>) -> mlua::Result<Table> {
+pub(super) fn create_cmsgpack_library(lua: &Lua, running: &Rc<ScriptRunState>) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     let running = Rc::clone(running);
     let pack = move |lua: &Lua, values: MultiValue| {
         if values.is_empty() {
-            return Err(raised(lua, "bad argument #0 to 'pack' (MessagePack pack needs input.)"));
+            return Err(error_with_location(lua, "bad argument #0 to 'pack' (MessagePack pack needs input.)"));
         }
         let mut out = Vec::new();
-        values.iter().try_for_each(|value| put(&running, value, &mut out, 0))?;
+        values.iter().try_for_each(|value| encode_value(&running, value, &mut out, 0))?;
         lua.create_string(out)
     };
     let unpack = |lua: &Lua, text: LuaString| {
-        let mut values = some(lua, &text, usize::MAX, 0)?;
+        let mut values = unpack_values(lua, &text, usize::MAX, 0)?;
         values.pop_front();
         Ok(values)
     };
-    let unpack_one = |lua: &Lua, (text, offset): (LuaString, Option<usize>)| {
-        some(lua, &text, 1, offset.unwrap_or(0))
-    };
+    let unpack_one =
+        |lua: &Lua, (text, offset): (LuaString, Option<usize>)| unpack_values(lua, &text, 1, offset.unwrap_or(0));
     let unpack_limit = |lua: &Lua, (text, limit, offset): (LuaString, usize, Option<usize>)| {
-        some(lua, &text, limit, offset.unwrap_or(0))
+        unpack_values(lua, &text, limit, offset.unwrap_or(0))
     };
     library.set("pack", lua.create_function(pack)?)?;
     library.set("unpack", lua.create_function(unpack)?)?;
@@ -44,36 +43,34 @@ pub(super) fn library(lua: &Lua, running: &Rc<Running>) -> mlua::Result<Table> {
 }
 
 /// Returns the next offset (-1 at the end), followed by up to `limit` values read from `offset`.
-fn some(lua: &Lua, text: &LuaString, limit: usize, offset: usize) -> mlua::Result<MultiValue> {
+fn unpack_values(lua: &Lua, text: &LuaString, limit: usize, offset: usize) -> mlua::Result<MultiValue> {
     let text = text.as_bytes();
     let Some(mut rest) = text.get(offset..) else {
-        return Err(raised(lua, "Start offset greater than input length."));
+        return Err(error_with_location(lua, "Start offset greater than input length."));
     };
     let mut values = MultiValue::new();
     while !rest.is_empty() && values.len() < limit {
-        values.push_back(get(lua, &mut rest, 0)?);
+        values.push_back(decode_value(lua, &mut rest, 0)?);
     }
-    let next =
-        if rest.is_empty() { -1 } else { i64::try_from(text.len() - rest.len()).unwrap_or(-1) };
+    let next = if rest.is_empty() { -1 } else { i64::try_from(text.len() - rest.len()).unwrap_or(-1) };
     values.push_front(Value::Integer(next));
     Ok(values)
 }
 
 /// Appends a marker and a length or number in its shortest form: the first of these forms that fits, each twice
 /// as wide as the one before.
-fn put_count(count: u64, marks: &[(u8, u32)], out: &mut Vec<u8>) {
+fn put_marker_and_len(count: u64, marks: &[(u8, u32)], out: &mut Vec<u8>) {
     let fits = |(_, bytes): &&(u8, u32)| *bytes == 8 || count >> (8 * bytes) == 0;
     let (mark, bytes) = marks.iter().find(fits).expect("what is in memory has a length of 32 bits");
     out.push(*mark);
     out.extend(&count.to_be_bytes()[8 - *bytes as usize..]);
 }
 
-fn put(running: &Running, value: &Value, out: &mut Vec<u8>, depth: usize) -> mlua::Result<()> {
+fn encode_value(running: &ScriptRunState, value: &Value, out: &mut Vec<u8>, depth: usize) -> mlua::Result<()> {
     // A shared table is packed once per reference.
     running.check_limits(out.len())?;
-    let short = |len: usize, mark: u8, below: u8| {
-        u8::try_from(len).ok().filter(|len| *len < below).map(|len| mark | len)
-    };
+    let short =
+        |len: usize, mark: u8, below: u8| u8::try_from(len).ok().filter(|len| *len < below).map(|len| mark | len);
     match value {
         Value::Boolean(flag) => out.push(if *flag { 0xc3 } else { 0xc2 }),
         Value::Integer(number) => put_integer(*number, out),
@@ -82,32 +79,31 @@ fn put(running: &Running, value: &Value, out: &mut Vec<u8>, depth: usize) -> mlu
             let text = text.as_bytes();
             match short(text.len(), 0xa0, 32) {
                 Some(mark) => out.push(mark),
-                None => put_count(text.len() as u64, &[(0xd9, 1), (0xda, 2), (0xdb, 4)], out),
+                None => put_marker_and_len(text.len() as u64, &[(0xd9, 1), (0xda, 2), (0xdb, 4)], out),
             }
             out.extend(&*text);
         }
         Value::Table(table) if depth < DEPTH_MAX => {
             let pairs = table.pairs::<Value, Value>().collect::<mlua::Result<Vec<_>>>()?;
             // An array has exactly the indexes from 1 to its length.
-            let is_place =
-                |name: &Value| name.as_usize().is_some_and(|it| (1..=pairs.len()).contains(&it));
+            let is_place = |name: &Value| name.as_usize().is_some_and(|it| (1..=pairs.len()).contains(&it));
             if pairs.iter().all(|(name, _)| is_place(name)) {
                 match short(pairs.len(), 0x90, 16) {
                     Some(mark) => out.push(mark),
-                    None => put_count(pairs.len() as u64, &[(0xdc, 2), (0xdd, 4)], out),
+                    None => put_marker_and_len(pairs.len() as u64, &[(0xdc, 2), (0xdd, 4)], out),
                 }
                 for place in 1..=pairs.len() {
-                    put(running, &table.raw_get(place)?, out, depth + 1)?;
+                    encode_value(running, &table.raw_get(place)?, out, depth + 1)?;
                 }
                 return Ok(());
             }
             match short(pairs.len(), 0x80, 16) {
                 Some(mark) => out.push(mark),
-                None => put_count(pairs.len() as u64, &[(0xde, 2), (0xdf, 4)], out),
+                None => put_marker_and_len(pairs.len() as u64, &[(0xde, 2), (0xdf, 4)], out),
             }
             for (name, value) in &pairs {
-                put(running, name, out, depth + 1)?;
-                put(running, value, out, depth + 1)?;
+                encode_value(running, name, out, depth + 1)?;
+                encode_value(running, value, out, depth + 1)?;
             }
         }
         _ => out.push(0xc0),
@@ -120,9 +116,7 @@ fn put_integer(number: i64, out: &mut Vec<u8>) {
     let signed = [(0xd0, 1), (0xd1, 2), (0xd2, 4), (0xd3, 8)];
     match number {
         -32..=127 => out.push(bytes[7]),
-        128.. => {
-            put_count(number.unsigned_abs(), &[(0xcc, 1), (0xcd, 2), (0xce, 4), (0xcf, 8)], out)
-        }
+        128.. => put_marker_and_len(number.unsigned_abs(), &[(0xcc, 1), (0xcd, 2), (0xce, 4), (0xcf, 8)], out),
         _ => {
             let fits = |(_, bytes): &&(u8, usize)| -1 == number >> (8 * bytes - 1).min(63);
             let (mark, len) = signed.iter().find(fits).expect("all fit into eight bytes");
@@ -148,8 +142,8 @@ fn put_number(number: f64, out: &mut Vec<u8>) {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "Lua has no other numbers")]
-fn get(lua: &Lua, rest: &mut &[u8], depth: usize) -> mlua::Result<Value> {
-    let missing = |_| raised(lua, MISSING);
+fn decode_value(lua: &Lua, rest: &mut &[u8], depth: usize) -> mlua::Result<Value> {
+    let missing = |_| error_with_location(lua, MISSING_BYTES);
     let number = |number: i64| Ok(Value::Number(number as f64));
     let mark = rest.try_get_u8().map_err(missing)?;
     let len = match mark {
@@ -172,33 +166,33 @@ fn get(lua: &Lua, rest: &mut &[u8], depth: usize) -> mlua::Result<Value> {
         0xc4 | 0xd9 => rest.try_get_u8().map_err(missing)?.into(),
         0xc5 | 0xda | 0xdc | 0xde => rest.try_get_u16().map_err(missing)?.into(),
         0xc6 | 0xdb | 0xdd | 0xdf => rest.try_get_u32().map_err(missing)?,
-        _ => return Err(raised(lua, BAD)),
+        _ => return Err(error_with_location(lua, BAD_FORMAT)),
     };
     let len = usize::try_from(len).unwrap_or(usize::MAX);
     if depth == UNPACKED_DEPTH_MAX {
-        return Err(raised(lua, BAD));
+        return Err(error_with_location(lua, BAD_FORMAT));
     }
     match mark {
         0x90..0xa0 | 0xdc | 0xdd => {
             let table = lua.create_table()?;
             for place in 1..=len {
-                table.raw_seti(place, get(lua, rest, depth + 1)?)?;
+                table.raw_seti(place, decode_value(lua, rest, depth + 1)?)?;
             }
             Ok(Value::Table(table))
         }
         0x80..0x90 | 0xde | 0xdf => {
             let table = lua.create_table()?;
             for _ in 0..len {
-                let (name, value) = (get(lua, rest, depth + 1)?, get(lua, rest, depth + 1)?);
+                let (name, value) = (decode_value(lua, rest, depth + 1)?, decode_value(lua, rest, depth + 1)?);
                 if name.is_nil() || name.as_f64().is_some_and(f64::is_nan) {
-                    return Err(raised(lua, BAD));
+                    return Err(error_with_location(lua, BAD_FORMAT));
                 }
                 table.raw_set(name, value)?;
             }
             Ok(Value::Table(table))
         }
         _ => {
-            let (text, after) = rest.split_at_checked(len).ok_or_else(|| raised(lua, MISSING))?;
+            let (text, after) = rest.split_at_checked(len).ok_or_else(|| error_with_location(lua, MISSING_BYTES))?;
             *rest = after;
             Ok(Value::String(lua.create_string(text)?))
         }

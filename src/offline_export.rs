@@ -9,47 +9,46 @@ use std::path::PathBuf;
 
 use steadfast_cli::api::bulk::{End, FORMAT, Line, Manifest};
 use steadfast_cli::api::key::to_key64;
-use steadfast_cli::command::CommandError;
-use steadfast_cli::command::export::Export;
-use steadfast_cli::output::Output;
-use steadfast_cli::output::stopped::{Missing, Shard, Stopped};
+use steadfast_cli::command::CliError;
+use steadfast_cli::command::export::ExportCliArgs;
+use steadfast_cli::output::CliOutput;
+use steadfast_cli::output::offline_export::{MissingShard, OfflineExportSummary, OfflineShardSummary};
 use steadfast_codec::types::{LogTime, ShardId};
-use steadfast_raft::node::StartError;
-use steadfast_raft::node::directory::stopped::{StoppedNode, furthest};
+use steadfast_raft::node::NodeStartError;
+use steadfast_raft::node::directory::stopped::{OfflineDataDirectory, most_advanced_replicas};
 use steadfast_raft::sys::clock::{Clock, SystemClock};
-use steadfast_state::machine::{State, Stored};
+use steadfast_state::machine::{ShardStateMachine, StoredKey};
 
 use crate::items;
 
 /// Bytes of lines that are written at a time.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// Runs the command.
-pub(crate) fn export(export: &Export) -> Result<Output, CommandError> {
-    let scratch = Scratch::make()?;
-    let open = |path: &PathBuf| StoppedNode::open(path, &scratch.0).map_err(refused);
+pub(crate) fn export_offline(export: &ExportCliArgs) -> Result<CliOutput, CliError> {
+    let scratch = SnapshotScratchDir::create()?;
+    let open = |path: &PathBuf| OfflineDataDirectory::open(path, &scratch.0).map_err(map_start_error);
     let nodes = export.data.iter().map(open).collect::<Result<Vec<_>, _>>()?;
     if let [first, rest @ ..] = &nodes[..]
         && let Some(other) = rest.iter().find(|it| it.member().cluster != first.member().cluster)
     {
         let (first, other) = (first.path().display(), other.path().display());
-        return Err(CommandError::Usage {
+        return Err(CliError::Usage {
             what: format!("{first} and {other} belong to different clusters"),
             advice: "export each cluster separately".to_owned(),
         });
     }
-    let mut done = Stopped { file: export.file.clone(), ..Stopped::default() };
-    export.write(|out| {
-        lines(export, &nodes, &mut done, &mut BufWriter::with_capacity(BUFFER_BYTES, out))
+    let mut done = OfflineExportSummary { file: export.file.clone(), ..OfflineExportSummary::default() };
+    export.write_output(|out| {
+        write_export(export, &nodes, &mut done, &mut BufWriter::with_capacity(BUFFER_BYTES, out))
     })?;
-    Ok(Output::Stopped(done))
+    Ok(CliOutput::OfflineExport(done))
 }
 
-/// Writes all lines, and notes in `done` what they come from.
-fn lines(
-    export: &Export,
-    nodes: &[StoppedNode],
-    done: &mut Stopped,
+/// Writes all lines, and records their sources in `done`.
+fn write_export(
+    export: &ExportCliArgs,
+    nodes: &[OfflineDataDirectory],
+    done: &mut OfflineExportSummary,
     out: &mut impl Write,
 ) -> io::Result<()> {
     let now_ms = SystemClock.wall_ms();
@@ -59,28 +58,27 @@ fn lines(
         version: env!("CARGO_PKG_VERSION").to_owned(),
         at_ms: now_ms,
         staleness_ms: None,
-        prefix64: Some(to_key64(export.prefix.as_encoded_bytes()))
-            .filter(|prefix| !prefix.is_empty()),
+        prefix64: Some(to_key64(export.prefix.as_encoded_bytes())).filter(|prefix| !prefix.is_empty()),
     };
-    write(out, &Line { export: Some(manifest), ..Line::default() })?;
-    let mut found = furthest(nodes).map_err(io::Error::other)?;
+    write_line(out, &Line { export: Some(manifest), ..Line::default() })?;
+    let mut found = most_advanced_replicas(nodes).map_err(io::Error::other)?;
     let mut map = Vec::new();
     if let Some((group, node)) = found.remove(&ShardId::META)
-        && let Some(meta) = node.read(group, export.uncommitted).map_err(io::Error::other)?
+        && let Some(meta) = node.read_replica(group, export.uncommitted).map_err(io::Error::other)?
     {
-        let meta = meta.content.state.meta();
+        let meta = meta.content.state.cluster_map();
         let shards = meta.shards().keys().filter(|shard| **shard != ShardId::META);
         map.extend(shards.map(|shard| (*shard, meta.replicas(*shard))));
     }
     for (shard, (group, node)) in found {
-        let read = node.read(group, export.uncommitted).map_err(io::Error::other)?;
+        let read = node.read_replica(group, export.uncommitted).map_err(io::Error::other)?;
         let Some(read) = read else { continue };
         map.retain(|(other, _)| *other != shard);
         let state = &read.content.state;
-        let keys = keys(state, export.prefix.as_encoded_bytes(), out)?;
+        let keys = write_shard_keys(state, export.prefix.as_encoded_bytes(), out)?;
         let as_of_ms = state.now().0;
         done.keys += keys;
-        done.shards.push(Shard {
+        done.shards.push(OfflineShardSummary {
             shard: shard.0,
             node: node.member().node.0,
             keys,
@@ -92,26 +90,26 @@ fn lines(
             damaged: read.damaged,
         });
     }
-    let missing = map.into_iter().map(|(shard, replicas)| Missing {
+    let missing = map.into_iter().map(|(shard, replicas)| MissingShard {
         shard: shard.0,
         nodes: replicas.iter().map(|replica| replica.node().0).collect(),
     });
     done.missing.extend(missing);
-    write(out, &Line { end: Some(End { keys: done.keys }), ..Line::default() })?;
+    write_line(out, &Line { end: Some(End { keys: done.keys }), ..Line::default() })?;
     out.flush()
 }
 
 /// Writes the keys of a shard. Returns how many there were.
-fn keys(state: &State, prefix: &[u8], out: &mut impl Write) -> io::Result<u64> {
+fn write_shard_keys(state: &ShardStateMachine, prefix: &[u8], out: &mut impl Write) -> io::Result<u64> {
     let mut count = 0;
     for (key, stored) in state.scan(prefix).take_while(|(key, _)| key.starts_with(prefix)) {
         if let Some(stored) = stored {
-            let line = line(key, stored, state.now());
-            match stored.collection() {
+            let line = key_line(key, stored, state.now());
+            match stored.as_collection() {
                 Some(collection) => {
-                    items::lines(line, collection).try_for_each(|line| write(out, &line))?
+                    items::collection_lines(line, collection).try_for_each(|line| write_line(out, &line))?
                 }
-                None => write(out, &line)?,
+                None => write_line(out, &line)?,
             }
             count += 1;
         }
@@ -120,40 +118,39 @@ fn keys(state: &State, prefix: &[u8], out: &mut impl Write) -> io::Result<u64> {
 }
 
 /// Returns a key's line without its items, with its TTL as of the last write to the state.
-fn line(key: &[u8], stored: &Stored, now: LogTime) -> Line {
+fn key_line(key: &[u8], stored: &StoredKey, now: LogTime) -> Line {
     let expires_at_ms = stored.deadline().map(|deadline| deadline.0);
     let ttl_ms = expires_at_ms.map(|at_ms| at_ms.saturating_sub(now.0));
-    let line = stored.plain().map(|plain| Line::of(key, plain.value_bytes()));
+    let line = stored.as_string().map(|plain| Line::of(key, plain.value_bytes()));
     Line { ttl_ms, expires_at_ms, ..line.unwrap_or_else(|| Line::of_key(key)) }
 }
 
-fn write(out: &mut impl Write, line: &Line) -> io::Result<()> {
+fn write_line(out: &mut impl Write, line: &Line) -> io::Result<()> {
     let mut bytes = Vec::new();
     line.push_to(&mut bytes);
     out.write_all(&bytes)
 }
 
-fn refused(error: StartError) -> CommandError {
-    CommandError::Usage { what: error.0, advice: String::new() }
+fn map_start_error(error: NodeStartError) -> CliError {
+    CliError::Usage { what: error.0, advice: String::new() }
 }
 
 /// A directory for copies of snapshots, which only this user can read.
-struct Scratch(PathBuf);
+struct SnapshotScratchDir(PathBuf);
 
-impl Scratch {
-    fn make() -> Result<Self, CommandError> {
+impl SnapshotScratchDir {
+    fn create() -> Result<Self, CliError> {
         let path = std::env::temp_dir().join(format!("steadfast-export-{}", std::process::id()));
         let made = DirBuilder::new().mode(0o700).create(&path);
-        made.map_err(|error| CommandError::Usage {
+        made.map_err(|error| CliError::Usage {
             what: format!("cannot create {}: {error}", path.display()),
-            advice: "set TMPDIR to a directory with room for a copy of the largest snapshot"
-                .to_owned(),
+            advice: "set TMPDIR to a directory with room for a copy of the largest snapshot".to_owned(),
         })?;
         Ok(Self(path))
     }
 }
 
-impl Drop for Scratch {
+impl Drop for SnapshotScratchDir {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
             tracing::warn!(

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::error::unusable;
-use super::redis::server::Place;
-use super::source::Source;
-use crate::command::error::CommandError;
+use super::error::unusable_source_error;
+use super::redis::server::RedisScanPosition;
+use super::source::ImportSource;
+use crate::command::error::CliError;
 
 /// The checkpoint of an unfinished import.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Progress {
+pub(super) struct ImportCheckpoint {
     /// All lines up to this one are imported.
     pub(super) lines: u64,
     /// The file's length, to detect a different file.
@@ -22,61 +22,58 @@ pub(super) struct Progress {
     pub(super) cluster: Option<String>,
     /// The scan position in a live server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) place: Option<Place>,
+    pub(super) place: Option<RedisScanPosition>,
 }
 
 /// Stores the checkpoint, if the source is resumable.
-pub(super) struct ProgressFile {
+pub(super) struct CheckpointFile {
     path: Option<PathBuf>,
-    now: Progress,
+    current: ImportCheckpoint,
 }
 
-impl ProgressFile {
-    /// Returns one that keeps nothing, for what can be read only once.
-    pub(super) fn none() -> Self {
-        Self { path: None, now: Progress::default() }
+impl CheckpointFile {
+    /// For a source that can be read only once.
+    pub(super) fn disabled() -> Self {
+        Self { path: None, current: ImportCheckpoint::default() }
     }
 
-    /// Returns the checkpoint file for `name`, whose current state is `now`.
-    pub(super) fn new(name: &Path, now: Progress) -> Self {
+    pub(super) fn new(name: &Path, current: ImportCheckpoint) -> Self {
         let mut path = name.as_os_str().to_owned();
         path.push(".import");
-        Self { path: Some(path.into()), now }
+        Self { path: Some(path.into()), current }
     }
 
     /// Returns the starting point: the beginning or, with `resume`, the checkpoint.
-    pub(super) fn begin(&self, name: &str, resume: bool) -> Result<Progress, CommandError> {
-        let Some(path) = &self.path else { return Ok(self.now.clone()) };
+    pub(super) fn starting_point(&self, name: &str, resume: bool) -> Result<ImportCheckpoint, CliError> {
+        let Some(path) = &self.path else { return Ok(self.current.clone()) };
         let kept = fs::read(path).ok();
-        let kept = kept.and_then(|text| serde_json::from_slice::<Progress>(&text).ok());
+        let kept = kept.and_then(|text| serde_json::from_slice::<ImportCheckpoint>(&text).ok());
         let shown = path.display();
         match kept {
             None if resume => {
                 let why = "it has no interrupted import to resume";
-                Err(unusable(name, why, "omit --resume to start from the first key"))
+                Err(unusable_source_error(name, why, "omit --resume to start from the first key"))
             }
-            None => Ok(self.now.clone()),
+            None => Ok(self.current.clone()),
             Some(kept) if !resume => {
                 let why = format!("an import of it was interrupted after line {}", kept.lines);
-                let advice =
-                    format!("--resume continues from there; to start over, remove {shown}");
-                Err(unusable(name, &why, &advice))
+                let advice = format!("--resume continues from there; to start over, remove {shown}");
+                Err(unusable_source_error(name, &why, &advice))
             }
-            Some(kept) => match self.differs(&kept) {
-                Some(why) => Err(unusable(name, why, &format!("to start over, remove {shown}"))),
+            Some(kept) => match self.why_cannot_resume(&kept) {
+                Some(why) => Err(unusable_source_error(name, why, &format!("to start over, remove {shown}"))),
                 None => Ok(kept),
             },
         }
     }
 
-    /// Returns why the import cannot resume, if something changed.
-    fn differs(&self, kept: &Progress) -> Option<&'static str> {
-        let is_of = |(now, kept): (&Place, &Place)| now.is_of(kept);
-        if kept.cluster != self.now.cluster {
+    fn why_cannot_resume(&self, kept: &ImportCheckpoint) -> Option<&'static str> {
+        let is_of = |(now, kept): (&RedisScanPosition, &RedisScanPosition)| now.is_same_scan(kept);
+        if kept.cluster != self.current.cluster {
             Some("the interrupted import went to another cluster")
-        } else if kept.file_bytes != self.now.file_bytes {
+        } else if kept.file_bytes != self.current.file_bytes {
             Some("its size has changed since the import was interrupted")
-        } else if !self.now.place.as_ref().zip(kept.place.as_ref()).is_none_or(is_of) {
+        } else if !self.current.place.as_ref().zip(kept.place.as_ref()).is_none_or(is_of) {
             Some("it has restarted since the import was interrupted, so its key order has changed")
         } else {
             None
@@ -84,28 +81,26 @@ impl ProgressFile {
     }
 
     /// Records that everything up to a line is imported.
-    pub(super) fn keep(&self, source: &mut Source, lines: u64) -> Result<(), CommandError> {
+    pub(super) fn save(&self, source: &mut ImportSource, lines: u64) -> Result<(), CliError> {
         let Some(path) = &self.path else { return Ok(()) };
-        let (lines, place) = source.place(lines);
-        let kept = Progress { lines, place, ..self.now.clone() };
-        write(path, &kept).map_err(|error| {
+        let (lines, place) = source.resume_position(lines);
+        let kept = ImportCheckpoint { lines, place, ..self.current.clone() };
+        write_checkpoint(path, &kept).map_err(|error| {
             let advice = "free disk space, then use --resume, which needs this file";
-            unusable(&path.display().to_string(), &error.to_string(), advice)
+            unusable_source_error(&path.display().to_string(), &error.to_string(), advice)
         })
     }
 
-    /// Checks that the checkpoint is writable.
-    pub(super) fn check(&self) -> Result<(), CommandError> {
+    pub(super) fn check_writable(&self) -> Result<(), CliError> {
         let Some(path) = self.path.as_ref().filter(|path| !path.exists()) else { return Ok(()) };
-        let written = write(path, &self.now).and_then(|()| fs::remove_file(path));
+        let written = write_checkpoint(path, &self.current).and_then(|()| fs::remove_file(path));
         written.map_err(|error| {
             let advice = "change to a writable directory: the import's progress is saved there";
-            unusable(&path.display().to_string(), &error.to_string(), advice)
+            unusable_source_error(&path.display().to_string(), &error.to_string(), advice)
         })
     }
 
-    /// Removes the checkpoint of a finished import.
-    pub(super) fn end(&self) {
+    pub(super) fn remove(&self) {
         if let Some(path) = &self.path {
             // A leftover would wrongly suggest an unfinished import.
             fs::remove_file(path).ok();
@@ -114,7 +109,7 @@ impl ProgressFile {
 }
 
 /// Replaces the checkpoint atomically.
-fn write(path: &Path, kept: &Progress) -> io::Result<()> {
+fn write_checkpoint(path: &Path, kept: &ImportCheckpoint) -> io::Result<()> {
     let new = path.with_extension("import-new");
     fs::write(&new, serde_json::to_vec(kept).expect("numbers and strings"))?;
     fs::rename(&new, path)
@@ -130,14 +125,14 @@ mod tests {
         fs::create_dir_all(&folder).expect("a temporary directory");
         let path = folder.join("f.ndjson");
         let kept_path = folder.join("f.ndjson.import");
-        let of = |cluster: &str, lines, file_bytes| Progress {
+        let of = |cluster: &str, lines, file_bytes| ImportCheckpoint {
             lines,
             file_bytes,
             cluster: Some(cluster.into()),
             place: None,
         };
-        let begin = |now: Progress, resume| {
-            let kept = ProgressFile::new(&path, now).begin("f", resume);
+        let begin = |now: ImportCheckpoint, resume| {
+            let kept = CheckpointFile::new(&path, now).starting_point("f", resume);
             kept.map(|kept| kept.lines).map_err(|error| error.to_string())
         };
         assert_eq!(begin(of("a", 0, 10), false), Ok(0));

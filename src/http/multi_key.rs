@@ -13,111 +13,110 @@ use axum::http::{HeaderMap, HeaderName, StatusCode, Uri};
 use axum::response::Response;
 use futures_util::{StreamExt, stream};
 use steadfast_cli::api::header;
-use steadfast_cli::api::many::{
-    BatchRequest, Item, ItemOutcome, ItemProblem, ManyAnswer, MgetRequest,
-};
+use steadfast_cli::api::many::{BatchRequest, Item, ItemOutcome, ItemProblem, ManyAnswer, MgetRequest};
 use steadfast_cli::api::number::Exact;
 use steadfast_cli::api::ops::{GetResult, OpResult};
 use steadfast_cli::api::problem::{Outcome, Problem};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Slot};
 use steadfast_raft::node::api::{
-    Consistency, Found, Held, RequestError, ResponseHeader, Route, ShardResponse,
+    ForwardingMode, FoundKey, ReadConsistency, RequestError, ResponseHeader, ShardResponse, ValueOrType,
 };
 use steadfast_raft::service::Node;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use tokio::time::Instant;
 
-use super::app::{App, Caller};
+use super::app::{HttpApp, HttpCaller};
 use super::kv::ops::{self, ParsedOp};
-use super::problem::{self, ErrorCode, RequestKind, request_error};
-use super::query::{Name, Query};
-use super::response::{Handled, json};
+use super::problem::{self, ErrorCode, ReadOrWrite, request_error_to_problem};
+use super::query::{QueryParam, QueryParams};
+use super::response::{HttpHandlerResult, json_response};
 use super::{auth, body, kv};
-use crate::listener::ResponseShare;
+use crate::listener::ResponseReservation;
 
-/// Longest body.
 const BODY_BYTES_MAX: usize = 8 << 20;
 /// Maximum JSON bytes of values in a response. The rest of each item is small, so the total stays
 /// below the clients' 16 MiB limit.
 const VALUES_BYTES_MAX: usize = 15 << 20;
 /// Maximum slots of one request that are worked on at the same time.
-const SLOTS_AT_ONCE: usize = 64;
+const CONCURRENT_SLOTS_MAX: usize = 64;
 
 const MGET_EXAMPLE: &str = "send {\"keys\": [\"a\", \"b\"]} as application/json";
 const BATCH_EXAMPLE: &str = "send {\"ops\": [{\"put\": {\"key\": \"a\", \"value\": \"1\"}}, \
                              {\"get\": {\"key\": \"b\"}}]} as application/json";
 const FAILED: HeaderName = HeaderName::from_static(header::BATCH_FAILED);
 
-/// The request parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Parameters {
+struct MultiKeyParams {
     timeout: Duration,
-    route: Route,
-    consistency: Consistency,
+    route: ForwardingMode,
+    consistency: ReadConsistency,
 }
 
 /// A response's budget for values.
 #[derive(Debug)]
-struct Values {
+struct ValueBudget {
     /// Of [`VALUES_BYTES_MAX`].
     left: AtomicUsize,
     /// Its share of the global budget.
-    share: ResponseShare,
+    reservation: ResponseReservation,
 }
 
 /// The kinds of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ManyKind {
+pub(super) enum MultiKeyRequestKind {
     Mget,
     Batch,
 }
 
 /// Reads many keys, or executes many operations.
-pub(super) async fn serve(app: &App, _: &Caller, request: Request, kind: ManyKind) -> Handled {
+pub(super) async fn serve_multi_key(
+    app: &HttpApp,
+    _: &HttpCaller,
+    request: Request,
+    kind: MultiKeyRequestKind,
+) -> HttpHandlerResult {
     let started = Instant::now();
     let (head, body) = request.into_parts();
-    let asked = parse(&head.uri, &head.headers, kind)?;
+    let asked = parse_params(&head.uri, &head.headers, kind)?;
     let deadline = started + asked.timeout;
-    let body = body::read(body, BODY_BYTES_MAX, deadline).await?;
+    let body = body::read_body(body, BODY_BYTES_MAX, deadline).await?;
     let typed = match kind {
-        ManyKind::Mget => {
-            keys(&body)?.into_iter().map(|key| (KeyCommand::Get(key), None)).collect()
+        MultiKeyRequestKind::Mget => {
+            parse_mget_keys(&body)?.into_iter().map(|key| (KeyCommand::Get(key), None)).collect()
         }
-        ManyKind::Batch => operations(&body)?,
+        MultiKeyRequestKind::Batch => parse_batch_ops(&body)?,
     };
-    let values = Values::new(app.capacity.responses.values());
-    Ok(execute_all(&app.node.via(asked.route), typed, asked.consistency, deadline, &values).await)
+    let values = ValueBudget::new(app.capacity.responses.reserve_values());
+    Ok(execute_all(&app.node.with_forwarding(asked.route), typed, asked.consistency, deadline, &values).await)
 }
 
-/// Parses the request head.
-fn parse(uri: &Uri, headers: &HeaderMap, kind: ManyKind) -> Result<Parameters, Box<Problem>> {
-    let example = kind.example();
+fn parse_params(uri: &Uri, headers: &HeaderMap, kind: MultiKeyRequestKind) -> Result<MultiKeyParams, Box<Problem>> {
+    let example = kind.example_body();
     auth::check_origin(headers)?;
-    body::check_json(headers, example)?;
-    let route = kv::route(headers)?;
-    if route == Route::Redirect {
+    body::require_json_type(headers, example)?;
+    let route = kv::parse_route_header(headers)?;
+    if route == ForwardingMode::Redirect {
         let detail = "the keys may have different leaders, so a redirect is not possible";
         let hint = "use proxy or local, or omit it";
         return Err(ErrorCode::BadRoute.with_hint(detail, hint));
     }
-    let (known, default): (&[Name], _) = match kind {
-        ManyKind::Mget => {
-            (&[Name::Consistency, Name::MaxStaleness, Name::Timeout], limits::READ_TIMEOUT_DEFAULT)
+    let (known, default): (&[QueryParam], _) = match kind {
+        MultiKeyRequestKind::Mget => {
+            (&[QueryParam::Consistency, QueryParam::MaxStaleness, QueryParam::Timeout], limits::READ_TIMEOUT_DEFAULT)
         }
-        ManyKind::Batch => (&[Name::Timeout], limits::WRITE_TIMEOUT_DEFAULT),
+        MultiKeyRequestKind::Batch => (&[QueryParam::Timeout], limits::WRITE_TIMEOUT_DEFAULT),
     };
-    let query = Query::parse(uri, known)?;
+    let query = QueryParams::parse(uri, known)?;
     let timeout = query.timeout(default)?;
-    let consistency = kv::consistency(&query)?;
+    let consistency = kv::parse_consistency(&query)?;
     body::check_length(headers, BODY_BYTES_MAX)?;
-    Ok(Parameters { timeout, route, consistency })
+    Ok(MultiKeyParams { timeout, route, consistency })
 }
 
-/// Reads the keys of a body.
-fn keys(bytes: &[u8]) -> Result<Vec<Key>, Box<Problem>> {
-    let asked: MgetRequest = body::parse_json(bytes, MGET_EXAMPLE)?;
+fn parse_mget_keys(bytes: &[u8]) -> Result<Vec<Key>, Box<Problem>> {
+    let asked: MgetRequest = body::parse_json_object(bytes, MGET_EXAMPLE)?;
     let (names, is_text) = match asked {
         MgetRequest { keys: Some(keys), keys64: None } => (keys, true),
         MgetRequest { keys: None, keys64: Some(keys) } => (keys, false),
@@ -126,24 +125,23 @@ fn keys(bytes: &[u8]) -> Result<Vec<Key>, Box<Problem>> {
             return Err(ErrorCode::BadJson.with_title("No keys given", detail, MGET_EXAMPLE));
         }
     };
-    check_count(names.len(), MGET_EXAMPLE)?;
+    check_item_count(names.len(), MGET_EXAMPLE)?;
     let key = |(at, name): (usize, String)| {
         let place = format!("{}[{at}]", if is_text { "keys" } else { "keys64" });
         let (text, base64) = if is_text { (Some(name), None) } else { (None, Some(name)) };
-        ops::key(text, base64, &place)
+        ops::parse_key(text, base64, &place)
     };
     names.into_iter().enumerate().map(key).collect()
 }
 
-/// Reads the operations of a body.
-fn operations(bytes: &[u8]) -> Result<Vec<ParsedOp>, Box<Problem>> {
-    let asked: BatchRequest = body::parse_json(bytes, BATCH_EXAMPLE)?;
-    check_count(asked.ops.len(), BATCH_EXAMPLE)?;
+fn parse_batch_ops(bytes: &[u8]) -> Result<Vec<ParsedOp>, Box<Problem>> {
+    let asked: BatchRequest = body::parse_json_object(bytes, BATCH_EXAMPLE)?;
+    check_item_count(asked.ops.len(), BATCH_EXAMPLE)?;
     let ops = asked.ops.into_iter().enumerate();
-    ops.map(|(at, op)| ops::typed(op, &format!("ops[{at}]"))).collect()
+    ops.map(|(at, op)| ops::parse_op(op, &format!("ops[{at}]"))).collect()
 }
 
-fn check_count(count: usize, example: &str) -> Result<(), Box<Problem>> {
+fn check_item_count(count: usize, example: &str) -> Result<(), Box<Problem>> {
     let max = limits::BATCH_ITEMS_MAX;
     if (1..=max).contains(&count) {
         return Ok(());
@@ -156,14 +154,14 @@ fn check_count(count: usize, example: &str) -> Result<(), Box<Problem>> {
 async fn execute_all(
     node: &Node,
     typed: Vec<ParsedOp>,
-    consistency: Consistency,
+    consistency: ReadConsistency,
     deadline: Instant,
-    values: &Values,
+    values: &ValueBudget,
 ) -> Response {
     let count = typed.len();
     let mut slots: BTreeMap<Option<Slot>, Vec<(usize, ParsedOp)>> = BTreeMap::new();
     for (at, typed) in typed.into_iter().enumerate() {
-        let slot = typed.0.key().map(Slot::of);
+        let slot = typed.0.key().map(Slot::for_key);
         slots.entry(slot).or_default().push((at, typed));
     }
     let slots = stream::iter(slots.into_values()).map(|items| async move {
@@ -175,41 +173,39 @@ async fn execute_all(
         done
     });
     let mut done: Vec<(usize, Item)> =
-        slots.buffer_unordered(SLOTS_AT_ONCE).map(stream::iter).flatten().collect().await;
+        slots.buffer_unordered(CONCURRENT_SLOTS_MAX).map(stream::iter).flatten().collect().await;
     done.sort_by_key(|(at, _)| *at);
     debug_assert_eq!(done.len(), count);
     let results: Vec<Item> = done.into_iter().map(|(_, item)| item).collect();
     let failed = results.iter().filter(|item| item.outcome != ItemOutcome::Applied).count();
-    let mut response = json(StatusCode::OK, &ManyAnswer { results });
+    let mut response = json_response(StatusCode::OK, &ManyAnswer { results });
     response.headers_mut().insert(FAILED, failed.into());
     response
 }
 
-impl Values {
-    fn new(share: ResponseShare) -> Self {
-        Self { left: AtomicUsize::new(VALUES_BYTES_MAX), share }
+impl ValueBudget {
+    fn new(reservation: ResponseReservation) -> Self {
+        Self { left: AtomicUsize::new(VALUES_BYTES_MAX), reservation }
     }
 
-    /// Takes this many bytes, if available.
-    fn take(&self, bytes: usize) -> bool {
+    fn try_take(&self, bytes: usize) -> bool {
         let left = self.left.load(Relaxed).checked_sub(bytes);
-        let Some(left) = left.filter(|_| self.share.take(bytes)) else { return false };
+        let Some(left) = left.filter(|_| self.reservation.try_reserve(bytes)) else { return false };
         self.left.store(left, Relaxed);
         true
     }
 
-    fn is_full(&self) -> bool {
+    fn is_exhausted(&self) -> bool {
         self.left.load(Relaxed) == 0
     }
 
-    /// Marks the budget as exhausted.
-    fn end(&self) {
+    fn exhaust(&self) {
         self.left.store(0, Relaxed);
     }
 }
 
-impl ManyKind {
-    fn example(self) -> &'static str {
+impl MultiKeyRequestKind {
+    fn example_body(self) -> &'static str {
         match self {
             Self::Mget => MGET_EXAMPLE,
             Self::Batch => BATCH_EXAMPLE,
@@ -217,72 +213,71 @@ impl ManyKind {
     }
 }
 
-/// Executes one item.
 async fn execute_item(
     node: &Node,
     (command, predicate): ParsedOp,
-    consistency: Consistency,
+    consistency: ReadConsistency,
     deadline: Instant,
-    values: &Values,
+    values: &ValueBudget,
 ) -> Item {
     if let KeyCommand::Get(key) = command {
-        if values.is_full() {
-            return full(values);
+        if values.is_exhausted() {
+            return over_budget_item(values);
         }
         return match node.get(key, consistency, deadline).await {
-            Ok(read) => of_read(&read, values),
-            Err(error) => unanswered(&error, RequestKind::Read, node),
+            Ok(read) => read_item(&read, values),
+            Err(error) => request_error_item(&error, ReadOrWrite::Read, node),
         };
     }
     match kv::write_counted(node, WriteRequest::single(command, predicate), deadline).await {
-        Ok((written, ends_in_ms)) => of_write(&written, ends_in_ms),
-        Err(error) => unanswered(&error, RequestKind::Write, node),
+        Ok((written, ends_in_ms)) => write_item(&written, ends_in_ms),
+        Err(error) => request_error_item(&error, ReadOrWrite::Write, node),
     }
 }
 
-/// Returns what a read found, if the answer has room for it.
-fn of_read(read: &ShardResponse<Option<Found>>, values: &Values) -> Item {
+/// Returns what a read found, if it fits the response.
+fn read_item(read: &ShardResponse<Option<FoundKey>>, values: &ValueBudget) -> Item {
     let Some(found) = &read.body else {
-        return applied(404, &read.header, OpResult::Get(GetResult::default()));
+        return applied_item(404, &read.header, OpResult::Get(GetResult::default()));
     };
-    let value = match &found.held {
-        Held::Value(value) => value.as_bytes(),
-        Held::Collection(kind) => return of_problem(&problem::wrong_type(*kind)),
+    let value = match &found.content {
+        ValueOrType::Value(value) => value.as_bytes(),
+        ValueOrType::Collection(kind) => return problem_item(&problem::wrong_type_error(*kind)),
     };
-    if !values.take(ops::json_bytes(value)) {
-        return full(values);
+    if !values.try_take(ops::json_encoded_len(value)) {
+        return over_budget_item(values);
     }
     let left_ms = found.expires_in.map(|ttl| ttl.0);
-    let result = ops::found(value, found.revision, left_ms);
-    applied(200, &read.header, OpResult::Get(result))
+    let result = ops::get_result(value, found.revision, left_ms);
+    applied_item(200, &read.header, OpResult::Get(result))
 }
 
 /// Marks the response as full. Later, smaller values are refused too, so the result does not depend
 /// on which item was faster.
-fn full(values: &Values) -> Item {
-    values.end();
+fn over_budget_item(values: &ValueBudget) -> Item {
+    values.exhaust();
     let detail = "the response reached its size limit; request this key again";
-    of_problem(&ErrorCode::ResponseFull.with_detail(detail))
+    problem_item(&ErrorCode::ResponseFull.with_detail(detail))
 }
 
-fn of_write(written: &ShardResponse<WriteResult>, ends_in_ms: Option<u64>) -> Item {
+fn write_item(written: &ShardResponse<WriteResult>, ends_in_ms: Option<u64>) -> Item {
     match &written.body {
         WriteResult::Executed { results, .. } => {
-            let result = ops::result(&results[0], &written.header);
+            let result = ops::to_op_result(&results[0], &written.header);
             let status = match &result {
                 OpResult::Put(put) if put.created => 201,
                 OpResult::Delete(_) => 204,
                 OpResult::Get(_) | OpResult::Put(_) | OpResult::Incr(_) => 200,
             };
-            applied(status, &written.header, result)
+            applied_item(status, &written.header, result)
         }
-        WriteResult::Aborted { reason, .. } => of_problem(&kv::abort_problem(*reason, ends_in_ms)),
+        WriteResult::Aborted { reason, .. } => problem_item(&kv::abort_problem(*reason, ends_in_ms)),
         WriteResult::ConditionFailed { current } => {
             let detail = match current {
                 Some(current) => format!("the key has revision {current}"),
                 None => "there is no such key".to_owned(),
             };
-            let mut item = of_problem(&ErrorCode::PreconditionFailed.with_detail(detail));
+            let mut item = problem_item(&ErrorCode::PreconditionFailed.with_detail(detail));
             if let Some(problem) = &mut item.problem {
                 problem.current = current.map(|revision| Exact(revision.0));
             }
@@ -291,11 +286,11 @@ fn of_write(written: &ShardResponse<WriteResult>, ends_in_ms: Option<u64>) -> It
     }
 }
 
-fn unanswered(error: &RequestError, wanted: RequestKind, node: &Node) -> Item {
-    of_problem(&request_error(error, wanted, &node.status()))
+fn request_error_item(error: &RequestError, wanted: ReadOrWrite, node: &Node) -> Item {
+    problem_item(&request_error_to_problem(error, wanted, &node.status()))
 }
 
-fn of_problem(problem: &Problem) -> Item {
+fn problem_item(problem: &Problem) -> Item {
     let Problem { code, detail, status, outcome, retry, expires_in_ms, .. } = problem.clone();
     let outcome = match outcome {
         Outcome::NotApplied => ItemOutcome::NotApplied,
@@ -305,7 +300,7 @@ fn of_problem(problem: &Problem) -> Item {
     Item { status, outcome, applied: None, shard: None, result: None, problem }
 }
 
-fn applied(status: u16, header: &ResponseHeader, result: OpResult) -> Item {
+fn applied_item(status: u16, header: &ResponseHeader, result: OpResult) -> Item {
     Item {
         status,
         outcome: ItemOutcome::Applied,
@@ -321,87 +316,80 @@ mod tests {
     use axum::http::HeaderValue;
 
     use super::*;
-    use crate::http::capacity::Capacity;
+    use crate::http::capacity::HttpCapacity;
 
     #[track_caller]
-    fn refused_with<T: std::fmt::Debug>(result: Result<T, Box<Problem>>, status: u16, code: &str) {
+    fn assert_refused<T: std::fmt::Debug>(result: Result<T, Box<Problem>>, status: u16, code: &str) {
         let problem = result.expect_err("bad input");
         assert_eq!((problem.status, problem.code.as_str()), (status, code), "{}", problem.detail);
         assert!(problem.hint.is_some());
     }
 
-    fn named(keys: &[&[u8]]) -> Vec<Key> {
+    fn test_keys(keys: &[&[u8]]) -> Vec<Key> {
         let key = |key: &&[u8]| Key::try_from(bytes::Bytes::copy_from_slice(key)).expect("short");
         keys.iter().map(key).collect()
     }
 
     #[test]
     fn keys_are_text_or_base64() {
-        assert_eq!(keys(br#"{"keys": ["a", "b/c", "a"]}"#), Ok(named(&[b"a", b"b/c", b"a"])));
-        assert_eq!(keys(br#"{"keys64": ["_w"]}"#), Ok(named(&[b"\xff"])));
-        refused_with(keys(br#"{"keys": ["a"], "keys64": ["YQ"]}"#), 400, "bad-json");
-        refused_with(keys(b"{}"), 400, "bad-json");
-        refused_with(keys(br#"{"keys": "a"}"#), 400, "bad-json");
-        let problem = keys(br#"{"keys": ["a", ""]}"#).expect_err("an empty key");
+        assert_eq!(parse_mget_keys(br#"{"keys": ["a", "b/c", "a"]}"#), Ok(test_keys(&[b"a", b"b/c", b"a"])));
+        assert_eq!(parse_mget_keys(br#"{"keys64": ["_w"]}"#), Ok(test_keys(&[b"\xff"])));
+        assert_refused(parse_mget_keys(br#"{"keys": ["a"], "keys64": ["YQ"]}"#), 400, "bad-json");
+        assert_refused(parse_mget_keys(b"{}"), 400, "bad-json");
+        assert_refused(parse_mget_keys(br#"{"keys": "a"}"#), 400, "bad-json");
+        let problem = parse_mget_keys(br#"{"keys": ["a", ""]}"#).expect_err("an empty key");
         assert!(problem.detail.starts_with("keys[1]: "), "{}", problem.detail);
     }
 
     #[test]
     fn the_number_of_items_is_bounded() {
         let list = |count| format!("{{\"keys\": [{}]}}", vec!["\"a\""; count].join(","));
-        assert_eq!(keys(list(1_000).as_bytes()).expect("a thousand").len(), 1_000);
-        refused_with(keys(list(1_001).as_bytes()), 422, "too-many-items");
-        refused_with(keys(list(0).as_bytes()), 422, "too-many-items");
-        let list =
-            |count| format!("{{\"ops\": [{}]}}", vec![r#"{"get": {"key": "a"}}"#; count].join(","));
-        assert_eq!(operations(list(1_000).as_bytes()).expect("a thousand").len(), 1_000);
-        refused_with(operations(list(1_001).as_bytes()), 422, "too-many-items");
+        assert_eq!(parse_mget_keys(list(1_000).as_bytes()).expect("a thousand").len(), 1_000);
+        assert_refused(parse_mget_keys(list(1_001).as_bytes()), 422, "too-many-items");
+        assert_refused(parse_mget_keys(list(0).as_bytes()), 422, "too-many-items");
+        let list = |count| format!("{{\"ops\": [{}]}}", vec![r#"{"get": {"key": "a"}}"#; count].join(","));
+        assert_eq!(parse_batch_ops(list(1_000).as_bytes()).expect("a thousand").len(), 1_000);
+        assert_refused(parse_batch_ops(list(1_001).as_bytes()), 422, "too-many-items");
     }
 
     #[test]
     fn errors_name_their_position() {
-        let problem = operations(br#"{"ops": [{"get": {"key": "a"}}, {"put": {"key": "a"}}]}"#);
+        let problem = parse_batch_ops(br#"{"ops": [{"get": {"key": "a"}}, {"put": {"key": "a"}}]}"#);
         let problem = problem.expect_err("no value");
         assert!(problem.detail.starts_with("ops[1].put: "), "{}", problem.detail);
-        let problem = operations(b"{\"ops\": [\n\n{\"set\": {}}]}").expect_err("no such operation");
+        let problem = parse_batch_ops(b"{\"ops\": [\n\n{\"set\": {}}]}").expect_err("no such operation");
         assert!(problem.detail.contains("line 3"), "{}", problem.detail);
     }
 
     #[test]
     fn headers_and_parameters_are_checked() {
-        let json = HeaderMap::from_iter([(
-            axum::http::header::CONTENT_TYPE,
-            HeaderValue::from_static("application/json"),
-        )]);
-        let read = parse;
-        let parse = |target: &str, headers: &HeaderMap, kind| {
-            read(&target.parse().expect("a target"), headers, kind)
-        };
+        let json =
+            HeaderMap::from_iter([(axum::http::header::CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
+        let read = parse_params;
+        let parse = |target: &str, headers: &HeaderMap, kind| read(&target.parse().expect("a target"), headers, kind);
         let stale = "/v1/mget?consistency=stale&timeout=1s";
-        let asked = parse(stale, &json, ManyKind::Mget).expect("good input");
-        assert_eq!(
-            asked.consistency,
-            Consistency::Stale { max_staleness: None, min_applied: None }
-        );
-        refused_with(parse("/v1/batch", &HeaderMap::new(), ManyKind::Batch), 415, "not-json");
+        let asked = parse(stale, &json, MultiKeyRequestKind::Mget).expect("good input");
+        assert_eq!(asked.consistency, ReadConsistency::Stale { max_staleness: None, min_applied: None });
+        assert_refused(parse("/v1/batch", &HeaderMap::new(), MultiKeyRequestKind::Batch), 415, "not-json");
         let consistency = "/v1/batch?consistency=stale";
-        refused_with(parse(consistency, &json, ManyKind::Batch), 400, "unknown-parameter");
+        assert_refused(parse(consistency, &json, MultiKeyRequestKind::Batch), 400, "unknown-parameter");
         // Before reading, so a client that waits for 100 Continue never sends it.
         let mut large = json.clone();
         large.insert("content-length", (BODY_BYTES_MAX + 1).into());
-        refused_with(parse("/v1/batch", &large, ManyKind::Batch), 413, "too-large");
+        assert_refused(parse("/v1/batch", &large, MultiKeyRequestKind::Batch), 413, "too-large");
         let mut redirect = json;
         redirect.insert("steadfast-route", HeaderValue::from_static("redirect"));
-        refused_with(parse("/v1/mget", &redirect, ManyKind::Mget), 400, "bad-route");
+        assert_refused(parse("/v1/mget", &redirect, MultiKeyRequestKind::Mget), 400, "bad-route");
     }
 
     #[test]
     fn value_budget_is_spent_once() {
-        let values =
-            Values::new(Capacity::new(None, crate::memory::Memory::new(None)).responses.values());
-        assert!(values.take(VALUES_BYTES_MAX - 4));
-        assert!(!values.take(5));
-        assert!(values.take(4));
-        assert!(!values.take(1) && values.is_full());
+        let values = ValueBudget::new(
+            HttpCapacity::new(None, crate::memory::ClientMemoryPools::new(None)).responses.reserve_values(),
+        );
+        assert!(values.try_take(VALUES_BYTES_MAX - 4));
+        assert!(!values.try_take(5));
+        assert!(values.try_take(4));
+        assert!(!values.try_take(1) && values.is_exhausted());
     }
 }

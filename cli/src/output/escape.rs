@@ -5,37 +5,37 @@ use std::fmt::Write;
 use std::io::{self, IsTerminal};
 
 /// Returns bytes as one line, escaping control characters and invalid UTF-8.
-pub fn line(bytes: &[u8]) -> String {
+pub fn escape_line(bytes: &[u8]) -> String {
     escape(bytes, |_, _| false)
 }
 
-/// The same, keeping newlines and tabs.
-pub(crate) fn text(bytes: &[u8]) -> String {
+/// Like [`escape_line`], but keeps newlines and tabs.
+pub(crate) fn escape_multiline(bytes: &[u8]) -> String {
     escape(bytes, |c, next| matches!(c, '\n' | '\t') || (c == '\r' && next == Some('\n')))
 }
 
 /// Writes lines of JSON. For a terminal it also escapes the controls that JSON allows in strings.
 #[derive(Debug)]
-pub(crate) struct JsonLines<W> {
+pub(crate) struct JsonLinesWriter<W> {
     out: W,
     is_terminal: bool,
     /// The start of a line, which may end within a character.
     line: Vec<u8>,
 }
 
-impl<W> JsonLines<W> {
+impl<W> JsonLinesWriter<W> {
     pub(crate) fn new(out: W, is_terminal: bool) -> Self {
         Self { out, is_terminal, line: Vec::new() }
     }
 }
 
-impl JsonLines<io::Stdout> {
+impl JsonLinesWriter<io::Stdout> {
     pub(crate) fn stdout() -> Self {
         Self::new(io::stdout(), io::stdout().is_terminal())
     }
 }
 
-impl<W: io::Write> io::Write for JsonLines<W> {
+impl<W: io::Write> io::Write for JsonLinesWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if !self.is_terminal {
             return self.out.write(bytes);
@@ -62,9 +62,8 @@ impl<W: io::Write> io::Write for JsonLines<W> {
     }
 }
 
-/// Escapes for a terminal, and leaves the text unchanged otherwise.
-pub(super) fn line_at(terminal: bool, text: &str) -> Cow<'_, str> {
-    if terminal { line(text.as_bytes()).into() } else { text.into() }
+pub(super) fn escape_if_terminal(terminal: bool, text: &str) -> Cow<'_, str> {
+    if terminal { escape_line(text.as_bytes()).into() } else { text.into() }
 }
 
 fn escape(bytes: &[u8], keeps: impl Fn(char, Option<char>) -> bool) -> String {
@@ -76,9 +75,7 @@ fn escape(bytes: &[u8], keeps: impl Fn(char, Option<char>) -> bool) -> String {
         let mut letters = chunk.valid().chars().peekable();
         while let Some(c) = letters.next() {
             match c {
-                _ if !is_terminal_control(c) || keeps(c, letters.peek().copied()) => {
-                    escaped(format_args!("{c}"))
-                }
+                _ if !is_terminal_control(c) || keeps(c, letters.peek().copied()) => escaped(format_args!("{c}")),
                 '\n' | '\r' | '\t' => escaped(format_args!("{}", c.escape_default())),
                 '\0'..='\x7f' => escaped(format_args!("\\x{:02x}", u32::from(c))),
                 _ => escaped(format_args!("{}", c.escape_unicode())),
@@ -100,12 +97,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_means_the_same_on_a_terminal_without_controls() {
+    fn terminal_json_escapes_controls_without_changing_values() {
         let json = "\"\u{9b}31m\u{7f}\u{e9}\u{202e}\"\n";
-        for (is_terminal, expected) in
-            [(false, json), (true, "\"\\u009b31m\\u007f\u{e9}\\u202e\"\n")]
-        {
-            let mut lines = JsonLines::new(Vec::new(), is_terminal);
+        for (is_terminal, expected) in [(false, json), (true, "\"\\u009b31m\\u007f\u{e9}\\u202e\"\n")] {
+            let mut lines = JsonLinesWriter::new(Vec::new(), is_terminal);
             json.bytes().for_each(|byte| io::Write::write_all(&mut lines, &[byte]).unwrap());
             assert_eq!(lines.out, expected.as_bytes());
         }
@@ -114,11 +109,11 @@ mod tests {
     #[test]
     fn control_characters_are_escaped_and_letters_are_not() {
         let letters = "gr\u{fc}n \u{65e5}\u{672c} \u{1f469}\u{200d}\u{1f680} \\";
-        assert_eq!(line(letters.as_bytes()), letters);
-        assert_eq!(text(letters.as_bytes()), letters);
+        assert_eq!(escape_line(letters.as_bytes()), letters);
+        assert_eq!(escape_multiline(letters.as_bytes()), letters);
         let bytes = b"a\x1b]0;b\x07\r\n\tc\xff\xc2\x9b31m\x7f\xe2\x80\xae";
-        assert_eq!(line(bytes), r"a\x1b]0;b\x07\r\n\tc\xff\u{9b}31m\x7f\u{202e}");
-        assert_eq!(text(bytes), "a\\x1b]0;b\\x07\r\n\tc\\xff\\u{9b}31m\\x7f\\u{202e}");
-        assert_eq!(text(b"50%\rdone"), r"50%\rdone", "it would write over what is there");
+        assert_eq!(escape_line(bytes), r"a\x1b]0;b\x07\r\n\tc\xff\u{9b}31m\x7f\u{202e}");
+        assert_eq!(escape_multiline(bytes), "a\\x1b]0;b\\x07\r\n\tc\\xff\\u{9b}31m\\x7f\\u{202e}");
+        assert_eq!(escape_multiline(b"50%\rdone"), r"50%\rdone", "it would write over what is there");
     }
 }

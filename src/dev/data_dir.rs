@@ -9,17 +9,17 @@ use serde::{Deserialize, Serialize};
 use steadfast_cli::client::curl::quoted;
 use steadfast_cli::launch::ScratchDir;
 
-use super::flags::Flags;
-use super::node::Access;
+use super::flags::DevFlags;
+use super::node::DevCredentials;
 use super::terminal::program_name;
 
 /// The file in a persistent directory that describes its cluster.
-const SHAPE_FILE: &str = "dev.toml";
+const TOPOLOGY_FILE: &str = "dev.toml";
 
 /// The dev cluster's topology, fixed at bootstrap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Shape {
+pub(super) struct DevTopology {
     pub(super) nodes: u16,
     pub(super) shards: u32,
     pub(super) base_port: u16,
@@ -27,20 +27,19 @@ pub(super) struct Shape {
 
 /// A directory for the data of all nodes.
 #[derive(Debug)]
-pub(super) enum Place {
-    Kept(PathBuf),
-    Scratch(ScratchDir),
+pub(super) enum DevDirectory {
+    Persistent(PathBuf),
+    Temporary(ScratchDir),
 }
 
-/// Why a directory cannot be used as it was asked for. Nothing was started.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum PlaceError {
+pub(crate) enum DevDirectoryError {
     #[error(
         "{} holds a cluster with --{flag} {is}, not --{flag} {asked}; nothing was started. This \
          cannot be changed: omit the flag, or use another --data",
         path.display()
     )]
-    Differs { path: PathBuf, flag: &'static str, is: u32, asked: u32 },
+    Mismatch { path: PathBuf, flag: &'static str, is: u32, asked: u32 },
     #[error(
         "{} is neither empty nor a `steadfast dev` directory; nothing was started or changed. \
          Choose another with --data",
@@ -49,69 +48,66 @@ pub(crate) enum PlaceError {
     Foreign { path: PathBuf },
 }
 
-impl Place {
+impl DevDirectory {
     pub(super) fn path(&self) -> &Path {
         match self {
-            Self::Kept(path) => path,
-            Self::Scratch(scratch) => scratch.path(),
+            Self::Persistent(path) => path,
+            Self::Temporary(scratch) => scratch.path(),
         }
     }
 
-    pub(super) fn is_kept(&self) -> bool {
-        matches!(self, Self::Kept(_))
+    pub(super) fn is_persistent(&self) -> bool {
+        matches!(self, Self::Persistent(_))
     }
 
-    /// Returns the command that restarts this cluster.
-    pub(super) fn again(&self, access: &Access) -> String {
+    pub(super) fn restart_command(&self, access: &DevCredentials) -> String {
         let word = |path: &Path| quoted(&path.display().to_string());
-        let token =
-            access.token_file.as_deref().map(|file| format!(" --token-file {}", word(file)));
+        let token = access.token_file.as_deref().map(|file| format!(" --token-file {}", word(file)));
         let token = token.unwrap_or_default();
         let tls = if access.certificates.is_some() { " --tls" } else { "" };
         format!("{} dev --data {}{tls}{token}", program_name(), word(self.path()))
     }
 }
 
-/// Makes or opens the directory, and returns the shape of the cluster in it.
-pub(super) fn prepare(flags: &Flags, program: &Path) -> anyhow::Result<(Place, Shape)> {
-    let asked = Shape {
+/// Creates or opens the directory, and returns its cluster's topology.
+pub(super) fn prepare_directory(flags: &DevFlags, program: &Path) -> anyhow::Result<(DevDirectory, DevTopology)> {
+    let asked = DevTopology {
         nodes: flags.nodes.unwrap_or(3),
         shards: flags.shards.unwrap_or(6),
         base_port: flags.base_port.unwrap_or(7300),
     };
     let Some(path) = &flags.data else {
-        let scratch = ScratchDir::create(Command::new(program).arg("dev-scratch")).context(
-            "cannot create a temporary directory; nothing was started. Choose a directory with --data",
-        )?;
-        return Ok((Place::Scratch(scratch), asked));
+        let scratch = ScratchDir::create(Command::new(program).arg("dev-scratch"))
+            .context("cannot create a temporary directory; nothing was started. Choose a directory with --data")?;
+        return Ok((DevDirectory::Temporary(scratch), asked));
     };
     let unusable = || format!("the directory {} cannot be used; choose another", path.display());
     fs::create_dir_all(path).with_context(unusable)?;
     let path = path.canonicalize().with_context(unusable)?;
-    let shape = match fs::read_to_string(path.join(SHAPE_FILE)) {
+    let shape = match fs::read_to_string(path.join(TOPOLOGY_FILE)) {
         Ok(text) => {
-            let there: Shape = toml::from_str(&text).with_context(unusable)?;
-            check_same(&path, flags, there)?;
+            let there: DevTopology = toml::from_str(&text).with_context(unusable)?;
+            check_flags_match(&path, flags, there)?;
             there
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             if fs::read_dir(&path).with_context(unusable)?.next().is_some() {
-                return Err(PlaceError::Foreign { path }.into());
+                return Err(DevDirectoryError::Foreign { path }.into());
             }
             let text = toml::to_string(&asked).context("three numbers become TOML")?;
             // Write and rename: a truncated file would later look corrupt.
             let fresh = path.join("dev.toml.new");
             fs::write(&fresh, text).with_context(unusable)?;
-            fs::rename(&fresh, path.join(SHAPE_FILE)).with_context(unusable)?;
+            fs::rename(&fresh, path.join(TOPOLOGY_FILE)).with_context(unusable)?;
             asked
         }
         Err(error) => return Err(error).with_context(unusable),
     };
-    Ok((Place::Kept(path), shape))
+    Ok((DevDirectory::Persistent(path), shape))
 }
 
 /// Rejects flags that contradict the cluster that is there.
-fn check_same(path: &Path, flags: &Flags, there: Shape) -> Result<(), PlaceError> {
+fn check_flags_match(path: &Path, flags: &DevFlags, there: DevTopology) -> Result<(), DevDirectoryError> {
     let pairs = [
         ("nodes", flags.nodes.map(u32::from), u32::from(there.nodes)),
         ("shards", flags.shards, there.shards),
@@ -119,13 +115,13 @@ fn check_same(path: &Path, flags: &Flags, there: Shape) -> Result<(), PlaceError
     ];
     for (flag, asked, is) in pairs {
         if let Some(asked) = asked.filter(|&asked| asked != is) {
-            return Err(PlaceError::Differs { path: path.to_owned(), flag, is, asked });
+            return Err(DevDirectoryError::Mismatch { path: path.to_owned(), flag, is, asked });
         }
     }
     Ok(())
 }
 
 /// Holds a temporary directory until standard input closes.
-pub(crate) fn serve_scratch() -> anyhow::Result<()> {
-    Ok(ScratchDir::hold(&std::env::temp_dir(), "steadfast-dev")?)
+pub(crate) fn hold_scratch_dir() -> anyhow::Result<()> {
+    Ok(ScratchDir::hold_until_stdin_closes(&std::env::temp_dir(), "steadfast-dev")?)
 }

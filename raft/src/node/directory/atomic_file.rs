@@ -8,45 +8,37 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use steadfast_codec::types::Release;
-use steadfast_codec::{Decode, DecodeError, Envelope, Sink, limits};
+use steadfast_codec::types::ReleaseVersion;
+use steadfast_codec::{ByteSink, Decode, DecodeError, FileEnvelope, limits};
 
-use crate::sys::disk::{Disk, is_short};
+use crate::sys::disk::{Disk, is_out_of_descriptors};
 
 /// Bytes of a file with an empty body.
 const BYTES_MIN: usize = 18;
 /// Longer files were not written here.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// Which file it is, and what its bytes mean.
+/// The name and format of a small file that is replaced atomically.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Record {
+pub(crate) struct AtomicFileFormat {
     pub(crate) name: &'static str,
     pub(crate) magic: [u8; 8],
     pub(crate) version: u16,
 }
 
-/// Why a file could not be read.
 #[derive(Debug, thiserror::Error)]
-pub enum RecordError {
-    /// The disk did not answer. Nothing was changed.
+pub(crate) enum AtomicFileError {
+    /// Nothing was changed.
     #[error("{path} cannot be read: {error}; check the disk, its mount and its permissions")]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// What the disk said.
-        error: io::Error,
-    },
+    Io { path: PathBuf, error: io::Error },
     /// An earlier build wrote it, and this one does not read that form. Nothing was changed.
     #[error(
         "{path} was written by an earlier build: it has version {found}, and this build reads \
          version {known}; nothing was changed; use the build that wrote it, or start on an empty \
          directory"
     )]
-    Older {
-        /// The file.
+    OlderVersion {
         path: PathBuf,
-        /// The version it is of.
         found: u16,
         /// The version that is read here.
         known: u16,
@@ -56,10 +48,8 @@ pub enum RecordError {
         "{path} was written by a later build: it has version {found}, and this build reads version \
          {known}; nothing was changed; upgrade to the build that wrote it"
     )]
-    Newer {
-        /// The file.
+    NewerVersion {
         path: PathBuf,
-        /// The version it is of.
         found: u16,
         /// The version that is read here.
         known: u16,
@@ -69,67 +59,58 @@ pub enum RecordError {
         "{path} says that this directory needs release {needed}, but this build is release \
          {build}; nothing was changed; upgrade to release {needed} or later"
     )]
-    Release {
-        /// The file.
+    NewerRelease {
         path: PathBuf,
         /// The first release that reads all that is there.
-        needed: Release,
+        needed: ReleaseVersion,
         /// The one of this build.
-        build: Release,
+        build: ReleaseVersion,
     },
     /// The bytes are not those that were written.
     #[error("{path} is damaged ({malformed}); {advice}")]
-    Damaged {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong.
-        malformed: DecodeError,
-        /// What to do.
-        advice: &'static str,
-    },
+    Damaged { path: PathBuf, malformed: DecodeError, advice: &'static str },
 }
 
-impl Record {
+impl AtomicFileFormat {
     /// Reads the body; `None` if there is no such file.
     pub(crate) fn read(
         self,
         disk: &dyn Disk,
         directory: &Path,
         advice: &'static str,
-    ) -> Result<Option<Bytes>, RecordError> {
-        let read = self.read_since(self.version, disk, directory, advice)?;
+    ) -> Result<Option<Bytes>, AtomicFileError> {
+        let read = self.read_versioned(self.version, disk, directory, advice)?;
         Ok(read.map(|(_version, body)| body))
     }
 
     /// Reads the body of a file that may be of any version since `oldest`, and says of which.
-    pub(crate) fn read_since(
+    pub(crate) fn read_versioned(
         self,
         oldest: u16,
         disk: &dyn Disk,
         directory: &Path,
         advice: &'static str,
-    ) -> Result<Option<(u16, Bytes)>, RecordError> {
+    ) -> Result<Option<(u16, Bytes)>, AtomicFileError> {
         let path = directory.join(self.name);
-        let bytes = match read_whole(disk, &path) {
+        let bytes = match read_whole_file(disk, &path) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(RecordError::Io { path, error }),
+            Err(error) => return Err(AtomicFileError::Io { path, error }),
         };
-        let damaged = |malformed| RecordError::Damaged { path: path.clone(), malformed, advice };
-        let (found, rest) = self.check(bytes).map_err(damaged)?;
+        let damaged = |malformed| AtomicFileError::Damaged { path: path.clone(), malformed, advice };
+        let (found, rest) = self.verify_and_unwrap(bytes).map_err(damaged)?;
         let known = self.version;
         if found < oldest {
-            return Err(RecordError::Older { path, found, known });
+            return Err(AtomicFileError::OlderVersion { path, found, known });
         }
         if known < found {
-            return Err(RecordError::Newer { path, found, known });
+            return Err(AtomicFileError::NewerVersion { path, found, known });
         }
         Bytes::from_bytes(rest).map(|body| Some((found, body))).map_err(damaged)
     }
 
-    /// Replaces the file. Once this returns the new bytes are durable. An error that passes
-    /// ([`crate::sys::disk::is_passing`]) has changed nothing; after any other either may be there, so the
-    /// node must stop.
+    /// Replaces the file, durably. A transient error ([`crate::sys::disk::is_transient`]) has changed nothing; after
+    /// any other, either version may be on disk, so the node must stop.
     pub(crate) fn replace(self, disk: &dyn Disk, directory: &Path, body: &[u8]) -> io::Result<()> {
         let path = directory.join(self.name);
         let new = directory.join(format!("{}.new", self.name));
@@ -144,7 +125,7 @@ impl Record {
         loop {
             match disk.sync_dir(directory) {
                 // The directory could not even be opened.
-                Err(error) if is_short(&error) => wait_for_descriptor(),
+                Err(error) if is_out_of_descriptors(&error) => wait_for_file_descriptor(),
                 Err(error) => return Err(io::Error::other(error)),
                 Ok(()) => return Ok(()),
             }
@@ -152,28 +133,28 @@ impl Record {
     }
 
     fn encode(self, body: &[u8]) -> Bytes {
-        self.envelope().wrap(|out| out.bytes32(body))
+        self.envelope().encode(|out| out.put_bytes32(body))
     }
 
-    /// Returns the version, and what follows it, of bytes that are whole.
-    fn check(self, bytes: Bytes) -> Result<(u16, Bytes), DecodeError> {
+    /// Verifies the bytes, and returns the version and the body.
+    fn verify_and_unwrap(self, bytes: Bytes) -> Result<(u16, Bytes), DecodeError> {
         if bytes.len() < BYTES_MIN {
             return Err(DecodeError::Invalid(format!("{} bytes are too few", bytes.len())));
         }
-        self.envelope().open(bytes)
+        self.envelope().decode(bytes)
     }
 
-    fn envelope(self) -> Envelope {
-        Envelope { name: self.name, magic: self.magic, version: self.version }
+    fn envelope(self) -> FileEnvelope {
+        FileEnvelope { name: self.name, magic: self.magic, version: self.version }
     }
 }
 
 #[expect(clippy::disallowed_methods, reason = "whoever writes files is where that holds up nobody")]
-fn wait_for_descriptor() {
-    std::thread::sleep(limits::DESCRIPTOR_WAIT);
+fn wait_for_file_descriptor() {
+    std::thread::sleep(limits::DESCRIPTOR_RETRY_INTERVAL);
 }
 
-fn read_whole(disk: &dyn Disk, path: &Path) -> io::Result<Bytes> {
+fn read_whole_file(disk: &dyn Disk, path: &Path) -> io::Result<Bytes> {
     let file = disk.open(path)?;
     let len = file.len_bytes()?.min(BYTES_MAX);
     let mut bytes = vec![0; usize::try_from(len).unwrap_or(usize::MAX)];

@@ -6,26 +6,26 @@ use std::io::{BufRead, Read};
 use serde::de::{Error, IgnoredAny, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use super::error::{LINE_BYTES_MAX, ParseError};
+use super::error::{ImportParseError, LINE_BYTES_MAX};
 use crate::api::bulk::Line;
 use crate::api::duration::parse_ms;
 
 /// Fewest bytes that are read at a time.
 const BLOCK_BYTES: usize = 64 << 10;
 
-pub(super) struct Objects<R> {
+pub(super) struct JsonObjectReader<R> {
     text: R,
     ended: bool,
-    /// What was read; all before `at` is done with.
+    /// What was read; everything before `offset` is consumed.
     buffer: Vec<u8>,
-    at: usize,
-    /// The number of the line that `at` is on.
+    offset: usize,
+    /// The number of the line that `offset` is on.
     line: u64,
-    list: List,
+    array: JsonArrayState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum List {
+enum JsonArrayState {
     Unknown,
     None,
     Open,
@@ -35,10 +35,10 @@ enum List {
 /// An object, as exports, lists and people write it.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-struct Object {
-    key: Option<Text>,
+struct JsonKeyRecord {
+    key: Option<JsonScalarText>,
     key64: Option<String>,
-    value: Option<Text>,
+    value: Option<JsonScalarText>,
     value64: Option<String>,
     ttl: Option<String>,
     #[serde(alias = "expires_in_ms")]
@@ -53,125 +53,121 @@ struct Object {
 
 /// A string, or a number or boolean taken as its text.
 #[derive(Debug)]
-struct Text(String);
+struct JsonScalarText(String);
 
-impl<'de> Deserialize<'de> for Text {
+impl<'de> Deserialize<'de> for JsonScalarText {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct AsText;
         impl Visitor<'_> for AsText {
-            type Value = Text;
+            type Value = JsonScalarText;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("text")
             }
 
-            fn visit_str<E: Error>(self, text: &str) -> Result<Text, E> {
-                Ok(Text(text.to_owned()))
+            fn visit_str<E: Error>(self, text: &str) -> Result<JsonScalarText, E> {
+                Ok(JsonScalarText(text.to_owned()))
             }
 
-            fn visit_string<E: Error>(self, text: String) -> Result<Text, E> {
-                Ok(Text(text))
+            fn visit_string<E: Error>(self, text: String) -> Result<JsonScalarText, E> {
+                Ok(JsonScalarText(text))
             }
 
-            fn visit_u64<E: Error>(self, number: u64) -> Result<Text, E> {
-                Ok(Text(number.to_string()))
+            fn visit_u64<E: Error>(self, number: u64) -> Result<JsonScalarText, E> {
+                Ok(JsonScalarText(number.to_string()))
             }
 
-            fn visit_i64<E: Error>(self, number: i64) -> Result<Text, E> {
-                Ok(Text(number.to_string()))
+            fn visit_i64<E: Error>(self, number: i64) -> Result<JsonScalarText, E> {
+                Ok(JsonScalarText(number.to_string()))
             }
 
-            fn visit_bool<E: Error>(self, is: bool) -> Result<Text, E> {
-                Ok(Text(is.to_string()))
+            fn visit_bool<E: Error>(self, is: bool) -> Result<JsonScalarText, E> {
+                Ok(JsonScalarText(is.to_string()))
             }
         }
         deserializer.deserialize_any(AsText)
     }
 }
 
-impl<R: BufRead> Objects<R> {
+impl<R: BufRead> JsonObjectReader<R> {
     pub(super) fn new(text: R) -> Self {
-        let list = List::Unknown;
-        Self { text, ended: false, buffer: Vec::new(), at: 0, line: 1, list }
+        let array = JsonArrayState::Unknown;
+        Self { text, ended: false, buffer: Vec::new(), offset: 0, line: 1, array }
     }
 
     /// Returns the next key, and on which line it begins.
-    pub(super) fn next(&mut self) -> Result<Option<(u64, Line)>, ParseError> {
+    pub(super) fn next_key(&mut self) -> Result<Option<(u64, Line)>, ImportParseError> {
         loop {
-            self.pass_separators();
-            let rest = &self.buffer[self.at..];
+            self.skip_separators();
+            let rest = &self.buffer[self.offset..];
             let line = self.line;
             if !rest.is_empty() {
-                let mut objects = serde_json::Deserializer::from_slice(rest).into_iter::<Object>();
+                let mut objects = serde_json::Deserializer::from_slice(rest).into_iter::<JsonKeyRecord>();
                 match objects.next() {
                     Some(Ok(object)) => {
-                        let end = self.at + objects.byte_offset();
-                        self.pass(end);
-                        match object.line().map_err(|why| ParseError::of_key(line, &why))? {
+                        let end = self.offset + objects.byte_offset();
+                        self.advance_to(end);
+                        match object.into_export_line().map_err(|why| ImportParseError::invalid_key(line, &why))? {
                             Some(read) => return Ok(Some((line, read))),
                             None => continue,
                         }
                     }
                     // There is more of it.
                     Some(Err(error)) if error.is_eof() && !self.ended => {}
-                    Some(Err(error)) => return Err(misread(line, &error, rest)),
+                    Some(Err(error)) => return Err(explain_json_error(line, &error, rest)),
                     None => {}
                 }
             } else if self.ended {
                 let cut = "its array is not closed, so it is truncated";
                 let fix = "get the whole file again";
-                let is_cut = self.list == List::Open;
-                return if is_cut { Err(ParseError::new(line, cut, fix)) } else { Ok(None) };
+                let is_cut = self.array == JsonArrayState::Open;
+                return if is_cut { Err(ImportParseError::new(line, cut, fix)) } else { Ok(None) };
             }
-            self.fill()?;
+            self.grow_buffer()?;
         }
     }
 
-    fn pass_separators(&mut self) {
-        while let Some(byte) = self.buffer.get(self.at) {
-            self.list = match (byte, self.list) {
+    fn skip_separators(&mut self) {
+        while let Some(byte) = self.buffer.get(self.offset) {
+            self.array = match (byte, self.array) {
                 (b' ' | b'\t' | b'\r' | b'\n', list) => list,
-                (b'[', List::Unknown) | (b',', List::Open) => List::Open,
-                (b']', List::Open) => List::Closed,
-                (_, List::Unknown) => {
-                    self.list = List::None;
+                (b'[', JsonArrayState::Unknown) | (b',', JsonArrayState::Open) => JsonArrayState::Open,
+                (b']', JsonArrayState::Open) => JsonArrayState::Closed,
+                (_, JsonArrayState::Unknown) => {
+                    self.array = JsonArrayState::None;
                     return;
                 }
                 _ => return,
             };
-            self.pass(self.at + 1);
+            self.advance_to(self.offset + 1);
         }
     }
 
-    fn pass(&mut self, end: usize) {
-        let passed = &self.buffer[self.at..end];
+    fn advance_to(&mut self, end: usize) {
+        let passed = &self.buffer[self.offset..end];
         self.line += passed.iter().filter(|byte| **byte == b'\n').count() as u64;
-        self.at = end;
+        self.offset = end;
     }
 
     /// Doubles the buffer, so that a long object is not parsed too often.
-    fn fill(&mut self) -> Result<(), ParseError> {
-        self.buffer.drain(..self.at);
-        self.at = 0;
+    fn grow_buffer(&mut self) -> Result<(), ImportParseError> {
+        self.buffer.drain(..self.offset);
+        self.offset = 0;
         let held = self.buffer.len();
         if LINE_BYTES_MAX < held as u64 {
-            return Err(ParseError::new(
-                self.line,
-                "it is too long for any key and value",
-                "split it",
-            ));
+            return Err(ImportParseError::new(self.line, "it is too long for any key and value", "split it"));
         }
         let more = held.max(BLOCK_BYTES);
         let read = self.text.by_ref().take(more as u64).read_to_end(&mut self.buffer);
-        let read = read.map_err(|error| ParseError::unreadable(self.line, &error))?;
+        let read = read.map_err(|error| ImportParseError::from_io_error(self.line, &error))?;
         self.ended = read < more;
         Ok(())
     }
 }
 
-impl Object {
-    /// Returns the line of an export that says the same; none for what is no key.
-    fn line(self) -> Result<Option<Line>, String> {
+impl JsonKeyRecord {
+    /// Returns `None` for an object that is not a key.
+    fn into_export_line(self) -> Result<Option<Line>, String> {
         let Self { key, key64, value, value64, ttl, ttl_ms, expires_at_ms, .. } = self;
         let is_mark = self.cursor.is_some() || self.end.is_some();
         if is_mark && key.is_none() && key64.is_none() {
@@ -185,14 +181,14 @@ impl Object {
 }
 
 /// Explains what is wrong with the object at the start of `text`, and how to fix it.
-fn misread(line: u64, error: &serde_json::Error, text: &[u8]) -> ParseError {
+fn explain_json_error(line: u64, error: &serde_json::Error, text: &[u8]) -> ImportParseError {
     let said = error.to_string();
     // The position is relative to the object.
     let why = said.rsplit_once(" at line ").map_or(&*said, |(why, _place)| why);
     let line = line + (error.line() as u64).saturating_sub(1);
     let place = text.split(|byte| *byte == b'\n').nth(error.line().saturating_sub(1));
     if error.is_syntax() && place.is_some_and(|place| std::str::from_utf8(place).is_err()) {
-        return ParseError::not_utf8(line);
+        return ImportParseError::not_utf8(line);
     }
     let fix = if why.starts_with("unknown field") {
         "`jq -c '{key, value}' FILE | steadfast import -` drops other fields; if the field names \
@@ -202,5 +198,5 @@ fn misread(line: u64, error: &serde_json::Error, text: &[u8]) -> ParseError {
     } else {
         "an object is {\"key\": \"..\", \"value\": \"..\"}; correct the file and import it again"
     };
-    ParseError::new(line, why, fix)
+    ImportParseError::new(line, why, fix)
 }

@@ -1,0 +1,132 @@
+//! The layouts of the parts of forwarded requests and verdicts: headers, refusals and scans.
+//!
+//! ```text
+//!   listed   key bytes16 | content | revision u64 | option expires in ms u64
+//!   content  0 not wanted | 1 value | 2 type u8 | 0, or 1 items u32 | item ... (see [`Collection::put_item`])
+//! ```
+
+use steadfast_codec::types::{NodeId, TtlMs};
+use steadfast_codec::{
+    ByteSink, ByteSource, Bytes16Format, ConvertedFormat, Decode, DecodeError, Encode, FieldFormat, LIST32, MILLIS64,
+    OptionFormat, layout, limits,
+};
+use steadfast_state::values::collection::{Collection, KeyContent, ValueEncoding, ValueType};
+
+use crate::node::api::{
+    FoundKey, FreshnessGuarantee, InflightLimit, ReadConsistency, RequestRefusal, ResponseHeader, UnknownOutcomeCause,
+};
+use crate::replica::read::scan::{KeyScanRequest, ListedKey, ShardScanPage};
+
+/// A key's remaining TTL. Unlike a command's TTL, it is not validated.
+const EXPIRES_IN: OptionFormat<ConvertedFormat<TtlMs, u64>> =
+    OptionFormat(ConvertedFormat(|ttl| ttl.0, |ms| Ok(TtlMs(ms))));
+
+/// The leader's id travels as a `u64`.
+pub(super) const LEADER: OptionFormat<ConvertedFormat<NodeId, u64>> = OptionFormat(ConvertedFormat(
+    |node| node.0.into(),
+    |id| id.try_into().map(NodeId).map_err(|_wide| DecodeError::OutOfBounds { what: "node id" }),
+));
+
+layout!(struct ResponseHeader { shard, node, leader: LEADER, term, applied, log_time, map_epoch });
+layout!(struct FoundKey { content, revision, expires_in: EXPIRES_IN });
+layout!(enum ReadConsistency, "consistency" {
+    0 => Linearizable,
+    1 => Lease,
+    2 => Stale { max_staleness: OptionFormat(MILLIS64), min_applied },
+});
+layout!(enum FreshnessGuarantee, "guarantee" {
+    0 => Linearizable,
+    1 => Lease,
+    2 => Stale { staleness: MILLIS64 },
+});
+
+// Rights are checked before a request is forwarded, so `Forbidden` never travels.
+layout!(enum RequestRefusal, "refusal" {
+    1 => NoCluster,
+    2 => Bootstrapping { shard },
+    3 => NoLeader { shard, waited_ms },
+    4 => Overloaded { bound },
+    5 => LogFull { node },
+    6 => DiskFull { node },
+    7 => MemoryFull { node, bound_bytes },
+    8 => Stopping { node },
+    9 => Halted { node, shard, why: TruncatedU16Text },
+    10 => TooStale { node, shard, staleness_ms },
+    11 => Behind { node, shard, applied, wanted },
+    12 => OldRelease,
+    13 => KeyFull { node, bytes_max },
+    14 => OverLimit(violation),
+} except Forbidden);
+layout!(enum InflightLimit, "bound" { 0 => Proposals, 1 => ProposalBytes, 2 => Reads, 3 => KeyWaits });
+
+layout!(enum UnknownOutcomeCause, "doubt" {
+    1 => Deadline { shard, waited_ms },
+    2 => LeaderChanged { shard },
+    3 => ConnectionLost { node },
+    4 => Halted { shard, why: TruncatedU16Text },
+});
+
+/// A text truncated to fit a `u16` length, even inside a character.
+struct TruncatedU16Text;
+
+impl FieldFormat<String> for TruncatedU16Text {
+    fn put(&self, text: &String, out: &mut impl ByteSink) {
+        out.put_bytes16(&text.as_bytes()[..text.len().min(u16::MAX.into())]);
+    }
+
+    fn get(&self, input: &mut impl ByteSource) -> Result<String, DecodeError> {
+        Ok(String::from_utf8_lossy(&Bytes16Format.get(input)?).into_owned())
+    }
+}
+
+const CONTENT_OMITTED: u8 = 0;
+const CONTENT_VALUE: u8 = 1;
+const CONTENT_COLLECTION: u8 = 2;
+
+layout!(struct KeyScanRequest { from: Bytes16Format, prefix: Bytes16Format, keys_max, bytes_max, with_values });
+layout!(struct ShardScanPage { covered_up_to: OptionFormat(Bytes16Format), applied, log_time, epoch, keys: LIST32 });
+
+/// Also checks its limits.
+pub(in crate::routing) fn decode_scan_request(input: &mut impl ByteSource) -> Result<KeyScanRequest, DecodeError> {
+    let scan: KeyScanRequest = input.read()?;
+    let fits = |max: u32, bound: usize| usize::try_from(max).is_ok_and(|max| max <= bound);
+    if !fits(scan.keys_max, limits::PAGE_KEYS_MAX) || !fits(scan.bytes_max, limits::SCAN_PAGE_BYTES_MAX) {
+        return Err(DecodeError::OutOfBounds { what: "bound of a scan" });
+    }
+    Ok(scan)
+}
+
+/// Strings are written as nodes of the first release write them.
+impl Encode for ListedKey {
+    fn put(&self, out: &mut impl ByteSink) {
+        out.put_bytes16(&self.key);
+        match (self.kind, &self.content) {
+            (_, Some(KeyContent::Value(value))) => (CONTENT_VALUE, value).put(out),
+            (ValueType::String, _) => CONTENT_OMITTED.put(out),
+            (_, Some(KeyContent::Collection(collection))) => {
+                (CONTENT_COLLECTION, collection.encoding(), true).put(out);
+                collection.put(out);
+            }
+            (kind, None) => (CONTENT_COLLECTION, ValueEncoding::without_field_ttls(kind), false).put(out),
+        }
+        self.revision.put(out);
+        EXPIRES_IN.put(&self.expires_in, out);
+    }
+}
+
+impl Decode for ListedKey {
+    fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
+        let key = Bytes16Format.get(input)?;
+        let (kind, content) = match input.read()? {
+            CONTENT_OMITTED => (ValueType::String, None),
+            CONTENT_VALUE => (ValueType::String, Some(KeyContent::Value(input.read()?))),
+            CONTENT_COLLECTION => {
+                let (form, is_there): (ValueEncoding, bool) = input.read()?;
+                let collection = is_there.then(|| Collection::get(form, input)).transpose()?;
+                (form.kind, collection.map(KeyContent::Collection))
+            }
+            tag => return Err(DecodeError::UnknownTag { what: "content", tag }),
+        };
+        Ok(Self { key, kind, content, revision: input.read()?, expires_in: EXPIRES_IN.get(input)? })
+    }
+}

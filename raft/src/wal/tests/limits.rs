@@ -1,0 +1,310 @@
+//! Memory and disk stay within their bounds, and what cannot be refused always finds room.
+
+use rustix::io::Errno;
+use steadfast_codec::limits;
+
+use super::*;
+use crate::sys::disk::sim::SimDiskRefusal;
+
+/// Appends `bytes` to a group, if there is room, and lets it snapshot all of it twice.
+async fn append_and_purge(node: &RunningWal, shard: u32, index: u64, bytes: usize) {
+    let room = node.wal.reserve_for_proposal(bytes as u64).expect("there is room");
+    append_durably(&node.group_log(shard), vec![sized_entry(1, index, bytes)]).await;
+    drop(room);
+    node.group_log(shard).purge(log_position(1, index)).await.expect("it runs");
+    node.group_log(shard).raise_retention_floor(log_position(1, index)).await.expect("it runs");
+}
+
+#[test]
+fn segment_files_are_reused() {
+    run_with_paused_time(21, async {
+        let disk = SimDisk::new(21);
+        let node = start_wal(&disk, 1, SMALL).expect("it opens");
+        for index in 0..200 {
+            append_and_purge(&node, 1, index, 3_000).await;
+            let counts = node.wal.stats();
+            assert!(counts.segments <= 3 && counts.disk_bytes <= 5 * SMALL.segment_bytes);
+        }
+        assert!(segment_files(&disk).len() <= 5, "{:?}", segment_files(&disk));
+    });
+}
+
+#[test]
+fn an_idle_group_does_not_pin_the_log() {
+    run_with_paused_time(22, async {
+        let disk = SimDisk::new(22);
+        let node = start_wal(&disk, 1, SMALL).expect("it opens");
+        // Of the quiet group's entries, some are purged and must be read back from the disk.
+        append_durably(&node.group_log(1), (0..9).map(|i| text_entry(1, i, "quiet")).collect()).await;
+        node.group_log(1).purge(log_position(1, 5)).await.expect("it runs");
+        node.group_log(1).raise_retention_floor(log_position(1, 2)).await.expect("it runs");
+        for index in 0..300 {
+            append_and_purge(&node, 2, index, 3_000).await;
+            assert!(node.wal.stats().segments <= 4, "{:?}", node.wal.stats());
+        }
+        assert_eq!(*node.wal.watch_snapshot_demand().borrow(), SnapshotDemand::default());
+        node.stop().await;
+        let node = start_wal(&disk, 2, SMALL).expect("it opens");
+        let quiet = node.group_log(1);
+        assert_eq!(quiet.entries_in(0..99).len(), 3);
+        quiet.start_from_snapshot(Some(log_position(1, 2))).await.expect("they were written again");
+        let expected: Vec<_> = (3..9).map(|i| text_entry(1, i, "quiet")).collect();
+        assert_eq!(quiet.entries_in(0..99), expected);
+    });
+}
+
+#[test]
+fn a_group_that_never_snapshots_is_reported_and_fills_the_log() {
+    run_with_paused_time(23, async {
+        let disk = SimDisk::new(23);
+        let node = start_wal(&disk, 1, SMALL).expect("it opens");
+        let pressure = node.wal.watch_snapshot_demand();
+        append_durably(&node.group_log(1), (0..10).map(|i| sized_entry(1, i, 3_000)).collect()).await;
+        let mut index = 0;
+        let full = loop {
+            match node.wal.reserve_for_proposal(3_000) {
+                Ok(_room) => append_durably(&node.group_log(2), vec![sized_entry(1, index, 3_000)]).await,
+                Err(full) => break full,
+            }
+            node.group_log(2).purge(log_position(1, index)).await.expect("it runs");
+            node.group_log(2).raise_retention_floor(log_position(1, index)).await.expect("it runs");
+            index += 1;
+            assert!(index < 1_000, "the log grows without end");
+        };
+        assert_eq!(full, WalFullError::Log);
+        assert_eq!(pressure.borrow().pinning, [group_id(1)]);
+        let segments = node.wal.stats().segments;
+        assert!((5..=7).contains(&segments), "{segments}");
+        // What cannot be refused is not, and the log still fits.
+        for term in 1..20 {
+            let (_, done) = counting_callback();
+            node.group_log(2).save_vote(vote_in_term(term), done()).await.expect("it runs");
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        node.group_log(1).purge(log_position(1, 9)).await.expect("it runs");
+        node.group_log(1).raise_retention_floor(log_position(1, 9)).await.expect("it runs");
+        append_durably(&node.group_log(1), vec![sized_entry(1, 10, 10)]).await;
+        tokio::time::sleep(Duration::from_millis(2)).await;
+        assert!(node.wal.reserve_for_proposal(3_000).is_ok(), "{:?}", node.wal.stats());
+        assert!(node.wal.stats().segments <= 2);
+        assert_eq!(*pressure.borrow(), SnapshotDemand::default());
+    });
+}
+
+#[test]
+fn groups_are_asked_to_snapshot_one_at_a_time() {
+    run_with_paused_time(26, async {
+        let config = WalConfig { segments_max: 100, memory_bytes_max: 300_000, ..SMALL };
+        let node = start_wal(&SimDisk::new(26), 1, config).expect("it opens");
+        let pressure = node.wal.watch_snapshot_demand();
+        let fill = async |number: u32, entries: Range<u64>| {
+            for index in entries {
+                append_durably(&node.group_log(number), vec![sized_entry(1, index, 3_000)]).await;
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        let note = async |number: u32, index: Option<u64>, bytes: u64| {
+            let snapshot = index.map(|index| log_position(1, index));
+            node.group_log(number).record_snapshot(snapshot, bytes).await.expect("it runs");
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        };
+        let due = || pressure.borrow().due.clone();
+        for number in 1..=3 {
+            note(number, None, 0).await;
+            fill(number, 0..10).await;
+        }
+        assert_eq!(due(), [], "less than a third of the bound is held");
+        fill(2, 10..15).await;
+        assert_eq!(due(), [group_id(2)], "it holds most");
+        note(2, Some(14), 10_000).await;
+        fill(1, 10..20).await;
+        fill(3, 10..17).await;
+        assert_eq!(due(), [group_id(1)]);
+        // No snapshot shortens the log, so every group that holds much is asked.
+        fill(1, 20..55).await;
+        assert_eq!(due(), [group_id(1), group_id(3)]);
+        // A snapshot is put off until the log has grown by its size.
+        note(1, Some(54), 150_000).await;
+        note(3, Some(16), 0).await;
+        fill(1, 55..100).await;
+        assert_eq!(due(), []);
+        fill(1, 100..106).await;
+        assert_eq!(due(), [group_id(1)]);
+    });
+}
+
+/// Returns how many segments a log may have that holds a mebibyte of data, on a disk with room for so many.
+async fn allowed_segments(free: u64) -> u64 {
+    let disk = SimDisk::new(29);
+    let config = WalConfig { segments_max: 40, ..SMALL };
+    let node = start_wal(&disk, 1, config).expect("it opens");
+    node.group_log(1).record_snapshot(None, 1 << 20).await.expect("it runs");
+    append_durably(&node.group_log(1), vec![text_entry(1, 0, "x")]).await;
+    tokio::time::sleep(limits::DISK_SPACE_AGE_MAX).await;
+    disk.set_free_bytes(free * SMALL.segment_bytes);
+    node.wal.refresh_free_space();
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    // Of its sixteen blocks each has one for the head and one for the closing batch.
+    1 + node.wal.stats().log_room_bytes / (14 * 4096)
+}
+
+#[test]
+fn the_log_may_grow_with_the_data_where_the_disk_has_room() {
+    run_with_paused_time(29, async {
+        // The data takes 16 segments, and the log three times as many, capped by the setting. At twice that it is full.
+        assert_eq!(allowed_segments(1_000).await, 2 * 40);
+        // Snapshots need room for twice the data. The log may use the rest.
+        assert_eq!(allowed_segments(32 + 20).await, 2 * (20 + 1));
+        assert_eq!(allowed_segments(20).await, 2 * limits::SEGMENTS_MIN as u64);
+    });
+}
+
+#[test]
+fn memory_is_bounded_and_leaders_leave_some_to_followers() {
+    run_with_paused_time(24, async {
+        let config = WalConfig { segments_max: 100, memory_bytes_max: 200_000, ..SMALL };
+        let disk = SimDisk::new(24);
+        let node = start_wal(&disk, 1, config).expect("it opens");
+        // The writer does not run, as if the disk were slow.
+        let (count, done) = counting_callback();
+        let mut index = 0;
+        while let Ok(_room) = node.wal.reserve_for_proposal(3_000) {
+            let appended = node.group_log(1).append(vec![sized_entry(1, index, 3_000)], done()).await;
+            appended.expect("it runs");
+            index += 1;
+        }
+        assert_eq!(node.wal.reserve_for_proposal(3_000).map(drop), Err(WalFullError::Log));
+        let memory_bytes = node.wal.stats().memory_bytes;
+        assert!((150_000..=175_000).contains(&memory_bytes), "{memory_bytes}");
+        assert!(node.wal.reserve_for_append(3_000).is_ok(), "followers have a little more");
+        assert_eq!(node.wal.reserve_for_append(40_000).map(drop), Err(WalFullError::Log));
+        while count.load(Ordering::Relaxed) < usize::try_from(index).expect("a few") {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        let memory_bytes = node.wal.stats().memory_bytes;
+        assert!((50_000..=66_666).contains(&memory_bytes), "{memory_bytes}");
+        assert!(node.wal.reserve_for_proposal(3_000).is_ok());
+        assert_eq!(node.group_log(1).entries_in(0..999).len() as u64, index);
+    });
+}
+
+#[test]
+fn a_reservation_holds_space_until_dropped() {
+    run_with_paused_time(25, async {
+        let config = WalConfig { segments_max: 100, memory_bytes_max: 200_000, ..SMALL };
+        let node = start_wal(&SimDisk::new(25), 1, config).expect("it opens");
+        let first = node.wal.reserve_for_proposal(100_000).expect("there is room");
+        assert_eq!(node.wal.reserve_for_proposal(100_000).map(drop), Err(WalFullError::Log));
+        drop(first);
+        assert!(node.wal.reserve_for_proposal(100_000).is_ok());
+    });
+}
+
+#[test]
+fn a_full_disk_refuses_entries_but_accepts_votes() {
+    run_with_paused_time(26, async {
+        let disk = SimDisk::new(26);
+        let config = WalConfig { segments_max: 50, ..SMALL };
+        let node = start_wal(&disk, 1, config).expect("it opens");
+        append_durably(&node.group_log(1), vec![text_entry(1, 0, "x")]).await;
+        tokio::time::sleep(Duration::from_millis(5)).await;
+        disk.set_free_bytes(SMALL.segment_bytes + 5_000);
+        let mut index = 1;
+        while let Ok(_room) = node.wal.reserve_for_proposal(3_000) {
+            append_durably(&node.group_log(1), vec![sized_entry(1, index, 3_000)]).await;
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            index += 1;
+        }
+        assert!(5 < index, "{index}");
+        assert_eq!(
+            node.wal.reserve_for_proposal(1).map(drop),
+            Err(WalFullError::Disk),
+            "small ones are refused as well"
+        );
+        assert!(node.wal.is_disk_full());
+        // Entries from other leaders are accepted while any space is left.
+        while let Ok(_room) = node.wal.reserve_for_append(3_000) {
+            append_durably(&node.group_log(1), vec![sized_entry(1, index, 3_000)]).await;
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            index += 1;
+        }
+        assert_eq!(node.wal.reserve_for_append(3_000).map(drop), Err(WalFullError::Disk));
+        let (count, done) = counting_callback();
+        for term in 0..4 {
+            node.group_log(1).save_vote(vote_in_term(term), done()).await.expect("it runs");
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        assert_eq!(count.load(Ordering::Relaxed), 4, "the reserve takes them");
+        // A restart on the full disk works as well.
+        node.stop().await;
+        let node = start_wal(&disk, 2, config).expect("it opens");
+        assert_eq!(node.group_log(1).entries_in(0..999).len() as u64, index);
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        assert_eq!(node.wal.reserve_for_proposal(3_000).map(drop), Err(WalFullError::Disk));
+        disk.set_free_bytes(u64::MAX);
+        assert_eq!(node.wal.reserve_for_proposal(3_000).map(drop), Err(WalFullError::Disk), "not yet seen");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        assert!(node.wal.reserve_for_proposal(3_000).is_ok(), "{:?}", node.wal.stats());
+    });
+}
+
+/// Without inodes, or beyond a quota, a disk seems to have room until a file is created.
+#[test]
+fn a_disk_that_cannot_create_files_counts_as_full() {
+    run_with_paused_time(27, async {
+        let disk = SimDisk::new(27);
+        let config = WalConfig { segments_max: 50, ..SMALL };
+        let node = start_wal(&disk, 1, config).expect("it opens");
+        append_durably(&node.group_log(1), vec![text_entry(1, 0, "x")]).await;
+        tokio::time::sleep(Duration::from_millis(5)).await;
+        disk.set_refusal(SimDiskRefusal::FileCreation(Errno::NOSPC.raw_os_error()));
+        let mut index = 1;
+        while let Ok(_room) = node.wal.reserve_for_proposal(3_000) {
+            append_durably(&node.group_log(1), vec![sized_entry(1, index, 3_000)]).await;
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            index += 1;
+        }
+        assert_eq!(node.wal.reserve_for_proposal(3_000).map(drop), Err(WalFullError::Disk));
+        assert!(node.wal.is_disk_full() && 5 < index, "{index}");
+        disk.set_refusal(SimDiskRefusal::Nothing);
+        tokio::time::sleep(limits::SEGMENT_RETRY_INTERVAL).await;
+        node.wal.refresh_free_space();
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        assert!(!node.wal.is_disk_full() && node.wal.reserve_for_proposal(3_000).is_ok());
+    });
+}
+
+#[test]
+fn writes_blocked_by_a_full_disk_resume_when_space_returns() {
+    let full = |errno: Errno| SimDiskRefusal::FileCreation(errno.raw_os_error());
+    let frozen = |errno: Errno| SimDiskRefusal::Changes(errno.raw_os_error());
+    for (refused, expected) in [
+        (full(Errno::NOSPC), WalFullError::Disk),
+        (full(Errno::MFILE), WalFullError::Log),
+        (frozen(Errno::ROFS), WalFullError::Disk),
+        (frozen(Errno::DQUOT), WalFullError::Disk),
+    ] {
+        run_with_paused_time(28, async {
+            let disk = SimDisk::new(28);
+            let node = start_wal(&disk, 1, SMALL).expect("it opens");
+            append_durably(&node.group_log(1), vec![text_entry(1, 0, "x")]).await;
+            disk.set_refusal(refused);
+            let (count, done) = counting_callback();
+            for term in 1..60 {
+                node.group_log(1).save_vote(vote_in_term(term), done()).await.expect("it runs");
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+            let saved = count.load(Ordering::Relaxed);
+            assert!(saved < 59, "{refused:?}: there was room for all");
+            assert_eq!(node.wal.reserve_for_proposal(1).map(drop), Err(expected), "{refused:?}");
+            disk.set_refusal(SimDiskRefusal::Nothing);
+            tokio::time::sleep(2 * limits::LOG_RETRY_INTERVAL).await;
+            assert_eq!(count.load(Ordering::Relaxed), 59, "{refused:?}");
+            node.stop().await;
+            let node = start_wal(&disk, 2, SMALL).expect("it opens");
+            assert_eq!(node.group_log(1).state().vote, Some(vote_in_term(59)));
+            assert_eq!(node.group_log(1).entries_in(0..9), [text_entry(1, 0, "x")]);
+        });
+    }
+}
