@@ -1,6 +1,7 @@
 //! Keeps the tables of `docs/reference/` equal to the declarations that they list.
 //!
-//! A test beside each declaration renders its rows and calls [`assert_doc_table_matches`]. The text around a table is written by hand.
+//! A test beside each declaration renders its rows and calls [`assert_doc_table_matches`]. The text around a table is
+//! written by hand.
 
 use std::fs;
 use std::sync::{Mutex, PoisonError};

@@ -70,7 +70,8 @@ pub(crate) fn allowed_callers(need: RequiredAccess) -> [bool; 5] {
     }
 }
 
-/// Checks the table under a heading of `docs/reference/permissions.md`. Names share a row where group and answers are alike.
+/// Checks the table under a heading of `docs/reference/permissions.md`. Names share a row where group and answers are
+/// alike.
 pub(crate) fn check_permissions_doc(heading: &str, seen: Vec<(String, String, [bool; 5])>) {
     let mut rows: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (group, name, allowed) in seen {

@@ -7,7 +7,8 @@
 //! | parked | what a client may keep for ever: transactions, watched keys, blocked commands | the request is refused |
 //!
 //! Up to [`SMALL_BYTES`] of each are not counted. While others wait for a budget, a client that holds some of it must
-//! keep sending or reading ([`ConnectionMemory::is_stalling`]). Time spent waiting for the node never counts against a client.
+//! keep sending or reading ([`ConnectionMemory::is_stalling`]). Time spent waiting for the node never counts against a
+//! client.
 //!
 //! The reply to a write cannot be dropped, and its size is not known beforehand. One that finds no room counts as
 //! overdraft, and once that is large, such writes reserve their room first. With a memory limit, only so many are in
@@ -163,8 +164,8 @@ impl ConnectionMemory {
         resize_reservation(&mut self.replies, bytes.min(CLIENT_REPLIES_BYTES_MAX), &self.client).await
     }
 
-    /// Waits until writes with replies of up to `reply_bytes_max` may be sent. The reservation must be dropped once these are
-    /// counted, and before anything waits for the client.
+    /// Waits until writes with replies of up to `reply_bytes_max` may be sent. The reservation must be dropped once
+    /// these are counted, and before anything waits for the client.
     pub(super) async fn acquire_write_permit(
         &self,
         reply_bytes_max: impl FnOnce() -> usize,

@@ -295,8 +295,8 @@ impl RedisSession {
     }
 }
 
-/// Whether Redis would queue a command in a transaction, and refuse it only at `EXEC`. What Redis would run but is refused
-/// here, as for a limit, must abort the transaction instead: its client counts on all of it.
+/// Whether Redis would queue a command in a transaction, and refuse it only at `EXEC`. What Redis would run but is
+/// refused here, as for a limit, must abort the transaction instead: its client counts on all of it.
 fn fails_at_exec(operation: &CommandSpec, args: usize, why: &Failure) -> bool {
     matches!(why.kind(), FailureKind::InvalidArgument | FailureKind::WrongArity)
         && operation.keys != KeySpec::NONE

@@ -4,10 +4,11 @@
 //!   GET a | SET b 1 | GET b | SET a 2 | GET a      round 1: GET a      2: SET b, GET b, SET a      3: GET a
 //! ```
 //!
-//! So the commands of one shard take effect in arrival order (decision 23), whatever keys they touch. There is no order across
-//! shards.
+//! So the commands of one shard take effect in arrival order (decision 23), whatever keys they touch. There is no order
+//! across shards.
 //!
-//! Replies of reads that exceed the budget ([`super::parse_capacity`]) are dropped, and the reads are retried one by one.
+//! Replies of reads that exceed the budget ([`super::parse_capacity`]) are dropped, and the reads are retried one by
+//! one.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -169,7 +170,8 @@ impl CommandPipeline {
             later.extend(batches[at].push(command, bounds));
         }
         later.extend(batches.iter_mut().flat_map(ShardBatch::take_trailing_reads));
-        // Reads are much quicker than writes. If writes follow them, let those of all shards share one wait for the disk.
+        // Reads are much quicker than writes. If writes follow them, let those of all shards share one wait for the
+        // disk.
         let has_writes_later = later.iter().any(|command| command.writes);
         if is_first_round && has_writes_later && !batches.iter().all(ShardBatch::has_writes) {
             later.extend(batches.extract_if(.., |batch| batch.has_writes()).flat_map(|it| it.commands));

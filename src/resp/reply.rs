@@ -32,7 +32,8 @@ pub(super) struct ReplyBuffer {
     /// The bytes of `pieces`.
     bytes: usize,
     last: BytesMut,
-    /// The pieces that hold [`NO_RETRY_CODE`] until [`ReplyBuffer::restore_retry_codes`], and the codes that they stand for.
+    /// The pieces that hold [`NO_RETRY_CODE`] until [`ReplyBuffer::restore_retry_codes`], and the codes that they stand
+    /// for.
     retry_codes: Vec<(usize, &'static str)>,
 }
 

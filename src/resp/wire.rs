@@ -2,9 +2,10 @@
 //!
 //! # Errors that clients retry
 //!
-//! Some clients resend a whole pipeline after `TRYAGAIN` and its like, which would repeat its other writes. The protocol
-//! does not mark the end of a pipeline, but its sender then waits for the replies. So a pipeline counts as ended when all
-//! input has been executed and no more has come. Only then, and only if it wrote nothing, are these codes sent.
+//! Some clients resend a whole pipeline after `TRYAGAIN` and its like, which would repeat its other writes. The
+//! protocol does not mark the end of a pipeline, but its sender then waits for the replies. So a pipeline counts as
+//! ended when all input has been executed and no more has come. Only then, and only if it wrote nothing, are these
+//! codes sent.
 
 use std::future::pending;
 use std::pin::pin;

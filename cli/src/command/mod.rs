@@ -1,4 +1,4 @@
-//! The CLI commands: each turns its arguments into an [`CliOutput`], or an error with an exit code.
+//! The CLI commands: each turns its arguments into a [`CliOutput`], or an error with an exit code.
 
 use std::io::Write;
 use std::process::ExitCode;

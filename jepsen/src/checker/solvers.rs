@@ -1,4 +1,5 @@
-//! Three ways to decide a register, from the cheapest to the most general: [`verify_claimed_order`], [`check_by_zones`] and [`search_linearization`].
+//! Three ways to decide a register, from the cheapest to the most general: [`verify_claimed_order`], [`check_by_zones`]
+//! and [`search_linearization`].
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;

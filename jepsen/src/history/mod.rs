@@ -12,7 +12,7 @@
 //! of the run on one monotonic clock: an invocation is stamped before its first byte is sent, a
 //! completion after the last byte of the response is read.
 //!
-//! Written by a `HistoryRecorder`, read back as a [`OperationHistory`] of operations.
+//! Written by a `HistoryRecorder`, read back as an [`OperationHistory`] of operations.
 
 use std::fmt;
 use std::str::FromStr;

@@ -15,7 +15,7 @@
 /// // An enum without fields, by its discriminant; the last argument lists the variants.
 /// layout!(enum Policy as u8, "policy", Self::ALL);
 ///
-/// // A type of another crate: implements `Format<VoteRequest>` for `Rpc`.
+/// // A type of another crate: implements `Format<VoteRequest>` for `RaftWireFormat`.
 /// layout!(struct VoteRequest as Rpc { vote: Rpc, leadership_transfer });
 /// ```
 #[macro_export]

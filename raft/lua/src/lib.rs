@@ -9,8 +9,8 @@
 //!     pattern              string.find and similar
 //! ```
 //!
-//! Only leaders run scripts, before their effects are logged ([`steadfast_state::machine::effects`]). So Lua need not be
-//! deterministic across replicas: not in the order of `pairs`, when memory runs out, or when the time limit hits.
+//! Only leaders run scripts, before their effects are logged ([`steadfast_state::machine::effects`]). So Lua need not
+//! be deterministic across replicas: not in the order of `pairs`, when memory runs out, or when the time limit hits.
 //!
 //! # Invariants
 //!

@@ -1,5 +1,5 @@
-//! The adapter over [`State`](steadfast_state::machine::ShardStateMachine) that openraft drives. Every decision is in `State`; [`super::apply`]
-//! schedules the work.
+//! The adapter over [`State`](steadfast_state::machine::ShardStateMachine) that openraft drives. Every decision is in
+//! `State`; [`super::apply`] schedules the work.
 //!
 //! Readers take the lock for one lookup, apply for one batch; nobody awaits under it. A snapshot
 //! is built from an O(1) copy, so it stalls neither.

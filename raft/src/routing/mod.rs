@@ -1,6 +1,5 @@
-//! Request routing. [`RequestRouter::serve`] takes a [request](request::ShardRequest) to the leader of its shard, here or on a
-//! peer. The router keeps no state between requests; [`confirm`] batches the quorum checks of
-//! reads.
+//! Request routing. [`RequestRouter::serve`] takes a [request](request::ShardRequest) to the leader of its shard, here
+//! or on a peer. The router keeps no state between requests; [`confirm`] batches the quorum checks of reads.
 //!
 //! This file has the requests to the meta shard. They return once the local table has caught up.
 

@@ -1,4 +1,4 @@
-//! Authorization. A [`Node`] that acts for a [`AuthenticatedCaller`] refuses what that user may not do, in any
+//! Authorization. A [`Node`] that acts for an [`AuthenticatedCaller`] refuses what that user may not do, in any
 //! protocol. Checks use the local map, so they need no quorum and apply to open connections too.
 
 use std::fmt;

@@ -141,8 +141,8 @@ impl Node {
         ReleaseVersion::V0_3 <= self.cluster_release()
     }
 
-    /// Deletes the keys with `prefix`, in one step on each shard. While a node still runs 0.2 it takes many, until no key
-    /// is left or the deadline is near.
+    /// Deletes the keys with `prefix`, in one step on each shard. While a node still runs 0.2 it takes many, until no
+    /// key is left or the deadline is near.
     pub async fn delete_prefix(
         &self,
         prefix: &Bytes,

@@ -15,8 +15,8 @@ use crate::sys::net::{Nonce, PeerAddress};
 const MAGIC: [u8; 8] = *b"steadfst";
 
 /// Nodes of one version know the same commands, and different versions do not connect, so no entry reaches a replica
-/// that could not decode it and would have to stop (decision 2, decision 7). Version 2 lacked increments and transactions,
-/// version 3 token proofs, version 4 zones, builds and membership commands.
+/// that could not decode it and would have to stop (decision 2, decision 7). Version 2 lacked increments and
+/// transactions, version 3 token proofs, version 4 zones, builds and membership commands.
 const VERSION: u16 = 5;
 
 const HEAD_BYTES: usize = 40;

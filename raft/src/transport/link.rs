@@ -1,8 +1,8 @@
 //! The client side of a peer connection: the request queue and the requests in flight.
 //!
 //! A link outlives its connections: it is closed while there is none. A request is either refused at once, and then
-//! certainly never sent ([`RequestNotSent`]), or queued; once queued it ends in a response, a refusal, or [`PeerResponseError::Lost`]
-//! when the connection ends.
+//! certainly never sent ([`RequestNotSent`]), or queued; once queued it ends in a response, a refusal, or
+//! [`PeerResponseError::Lost`] when the connection ends.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;

@@ -8,9 +8,9 @@
 //!      +- older ones are read back from the segments       c  closing batch   m  marker
 //! ```
 //!
-//! A [`GroupLog`] updates its in-memory view at once and queues a record of the change. The [`WalWriter`] drains the queue
-//! into one batch, writes it, syncs it if there are waiters, and then calls them back. The queue fills during the sync,
-//! so the disk's speed sets the batch size (group commit).
+//! A [`GroupLog`] updates its in-memory view at once and queues a record of the change. The [`WalWriter`] drains the
+//! queue into one batch, writes it, syncs it if there are waiters, and then calls them back. The queue fills during the
+//! sync, so the disk's speed sets the batch size (group commit).
 //!
 //! So Raft applies and replicates from memory. Older entries, for a lagging follower or after a restart, are read from
 //! disk, off the threads that serve requests (`archive.rs`). The log can thus grow with the data, which keeps snapshots
@@ -44,8 +44,9 @@
 //!    space.
 //!
 //! Limits: until a later header is on disk, damage to the last synced write cannot be told from a write torn by a power
-//! cut. A marker narrows that window, and the peers' memory of [`Wal::last_synced`] catches most of the rest (decision 18). And the
-//! rewrite at startup (7) is assumed not to turn to garbage if a power cut interrupts it, since the bytes are the same.
+//! cut. A marker narrows that window, and the peers' memory of [`Wal::last_synced`] catches most of the rest (decision
+//! 18). And the rewrite at startup (7) is assumed not to turn to garbage if a power cut interrupts it, since the bytes
+//! are the same.
 
 mod archive;
 mod batch;

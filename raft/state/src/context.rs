@@ -1,7 +1,7 @@
 //! A call's inputs besides its arguments and the data: limits and a random seed.
 //!
-//! A logged call takes them from its entry, because replicas must agree (decision 2), including those of adjacent releases,
-//! whose limits may differ.
+//! A logged call takes them from its entry, because replicas must agree (decision 2), including those of adjacent
+//! releases, whose limits may differ.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

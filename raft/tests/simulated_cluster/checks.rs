@@ -1,16 +1,16 @@
 //! The consistency checks of a history.
 //!
-//! Every reply carries its position in the shard's history: the mutation count and the log time ([`HistoryPosition`]), and each
-//! mutation has a unique count. So each shard states the order in which it claims to have executed everything, and no
-//! search is needed. A history passes if each key is in its shard, and the order of each shard
+//! Every reply carries its position in the shard's history: the mutation count and the log time ([`HistoryPosition`]),
+//! and each mutation has a unique count. So each shard states the order in which it claims to have executed everything,
+//! and no search is needed. A history passes if each key is in its shard, and the order of each shard
 //!
 //! 1. agrees with real time: an operation that ended before another began precedes it (invariant 5; a lost acknowledged
 //!    write shows here at the latest: its count is given out again);
 //! 2. gives each count to one mutation, and each mutation one count (invariants 4 and 11);
 //! 3. shows each key as its last mutation left it, at every answer;
 //! 4. never shows what was answered "not applied" (invariant 7);
-//! 5. never resurrects a key (invariant 6), and keeps decision 5's bound on TTLs; where keys with a TTL are evicted, they may
-//!    disappear early.
+//! 5. never resurrects a key (invariant 6), and keeps decision 5's bound on TTLs; where keys with a TTL are evicted,
+//!    they may disappear early.
 //!
 //! A stale read takes the position that it reports, and must not precede anything answered longer ago than its reported
 //! staleness.
@@ -24,8 +24,8 @@ use super::client::SimKeyNames;
 use crate::client::LATE;
 use crate::history::{HistoryPosition, HistoryRecord, SimCondition, SimOutcome, SimReadFreshness, SimRequest};
 
-/// Allowed TTL error beyond decision 5's one part in twenty, in milliseconds: a tick, plus the time for exchanges and leader
-/// changes.
+/// Allowed TTL error beyond decision 5's one part in twenty, in milliseconds: a tick, plus the time for exchanges and
+/// leader changes.
 const LIFE_SLACK_MS: u64 = 150;
 
 /// A change that is known to have taken effect.
@@ -83,7 +83,8 @@ impl AcknowledgedWatermarks {
 
 /// Returns everything that is wrong with a history.
 ///
-/// `timeless` lists, by shard, the intervals of true time, in milliseconds, in which decision 5 guarantees nothing about TTLs.
+/// `timeless` lists, by shard, the intervals of true time, in milliseconds, in which decision 5 guarantees nothing
+/// about TTLs.
 pub(crate) fn check_history(
     records: &[HistoryRecord],
     timeless: &BTreeMap<u32, Vec<(u64, u64)>>,

@@ -1,5 +1,6 @@
 //! Log messages for operators, once when a condition begins and once when it ends: a lost peer, a
-//! lost quorum, a full disk, a [`ClusterWarning`]. Also warns when a peer's latency is too high for the election timers.
+//! lost quorum, a full disk, a [`ClusterWarning`]. Also warns when a peer's latency is too high for the election
+//! timers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -10,8 +10,8 @@
 //!
 //! Going to the next best while a better one is about to be back would move the shard twice.
 //!
-//! The orders are made so that leaders are even with all nodes up, and with any one down. So each leader looks at its own shard alone, and yet the whole
-//! comes out even; no two nodes have to agree on anything.
+//! The orders are made so that leaders are even with all nodes up, and with any one down. So each leader looks at its
+//! own shard alone, and yet the whole comes out even; no two nodes have to agree on anything.
 //!
 //! # What is kept from moving
 //!

@@ -21,7 +21,7 @@
 //! 3. A replica that is over never opens again. It had promised not to elect who lacks what it had, and
 //!    with its log erased it would.
 //!
-//! The file is a [`AtomicFileFormat`]: `count u16 | (group u64 | replica u64 | over u8) ...`.
+//! The file is an [`AtomicFileFormat`]: `count u16 | (group u64 | replica u64 | over u8) ...`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

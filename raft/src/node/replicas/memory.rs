@@ -38,7 +38,8 @@ impl LocalReplicas {
         }
     }
 
-    /// Keeps the budgets up with the writes, between two calls of [`LocalReplicas::request_evictions`]. It never returns.
+    /// Keeps the budgets up with the writes, between two calls of [`LocalReplicas::request_evictions`]. It never
+    /// returns.
     pub(crate) async fn update_budgets_on_pressure(&self) {
         loop {
             self.capacity.wait_for_pressure().await;

@@ -18,8 +18,8 @@
 //! index is no smaller and it starts at the same place, since a stream only moves forward. The follower sees a lost
 //! message, which Raft allows. openraft sees nothing: no reply is faked for the dropped request, and it never
 //! counts replies, but applies each to all requests up to the matched index. Leases count only messages that were
-//! themselves acknowledged (`AckTimes`), so none relies on an unsent one. The cost: a follower may apply an entry
-//! that much later than the leader. Heartbeats, which confirm a leader, take another path and are never held.
+//! themselves acknowledged (`FollowerAckTimes`), so none relies on an unsent one. The cost: a follower may apply an
+//! entry that much later than the leader. Heartbeats, which confirm a leader, take another path and are never held.
 //!
 //! # Slow followers
 //!

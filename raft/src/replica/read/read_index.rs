@@ -25,8 +25,8 @@
 //! ```
 //!
 //! So a leader records each commit index before sending it. Each of its own linearizable reads, and each read
-//! index that it returns, waits until that index is applied locally ([`Shard::confirm_and_wait_applied`]). Any commit index
-//! sent by an earlier leader precedes a later leader's first entry, which is applied before that leader is
+//! index that it returns, waits until that index is applied locally ([`Shard::confirm_and_wait_applied`]). Any commit
+//! index sent by an earlier leader precedes a later leader's first entry, which is applied before that leader is
 //! confirmed. Lease reads wait for the commit index anyway.
 //!
 //! # Times to live

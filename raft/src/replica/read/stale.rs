@@ -144,8 +144,8 @@ impl Shard {
         self.inner.freshness.max_staleness().is_some_and(|age| age <= CAUGHT_UP_STALENESS_MAX)
     }
 
-    /// Whether the replica leads, or follows within [`IN_STEP_STALENESS_MAX`]. It is refreshed more often for a while, so
-    /// that the next call can tell.
+    /// Whether the replica leads, or follows within [`IN_STEP_STALENESS_MAX`]. It is refreshed more often for a while,
+    /// so that the next call can tell.
     pub(crate) fn is_in_step(&self) -> bool {
         if self.is_leader() {
             return true;

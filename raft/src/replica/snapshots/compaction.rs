@@ -1,7 +1,7 @@
 //! Keeps the shard's log within its bounds: snapshot, then purge (decisions 9 and 10).
 //!
-//! The log triggers it ([`SnapshotDemand`]) when a shard's log since its last snapshot is as large as the snapshot, or when
-//! old entries pin the oldest segment of an overlong log. Safety comes from the order: the snapshot is durable and
+//! The log triggers it ([`SnapshotDemand`]) when a shard's log since its last snapshot is as large as the snapshot, or
+//! when old entries pin the oldest segment of an overlong log. Safety comes from the order: the snapshot is durable and
 //! verified before openraft learns of it, and only then is the log purged, up to the older of the two retained
 //! snapshots. A node's shards compact in turn.
 //!
@@ -12,8 +12,9 @@
 //!   slow follower    ^ is here                      newest  ^ the others are here
 //! ```
 //!
-//! That is allowed while there is space. When space runs low, its stream is closed ([`ReplicaNetwork::set_retention_start`]) and it gets
-//! the snapshot instead: perhaps repeatedly under heavy writes, and the log again once they ease.
+//! That is allowed while there is space. When space runs low, its stream is closed
+//! ([`ReplicaNetwork::set_retention_start`]) and it gets the snapshot instead: perhaps repeatedly under heavy writes,
+//! and the log again once they ease.
 //!
 //! [`ReplicaNetwork::set_retention_start`]: crate::replica::network::Network::keep_from
 //!

@@ -14,8 +14,8 @@ const FREE_MEMORY_DIVISOR: u64 = 64;
 const RECLAIM_DIVISOR: u64 = 8;
 /// Warm replicas may exceed the limit by 1/N of it, and an entry, until cold ones have evicted.
 const OVERDRAFT_DIVISOR: u64 = 16;
-/// A replica is as cold as the coldest if its keys have been unused for 1/N as long. Idle times are rough estimates, and
-/// under an even load all shards should evict.
+/// A replica is as cold as the coldest if its keys have been unused for 1/N as long. Idle times are rough estimates,
+/// and under an even load all shards should evict.
 const NEAR_COLDEST_DIVISOR: u64 = 2;
 /// With eviction on, one key may grow to 1/N of the limit, because it grows at the cost of other keys.
 const KEY_SIZE_DIVISOR: u64 = 4;
@@ -77,7 +77,8 @@ impl NodeMemoryCapacity {
         is_past && evictable_bytes < growth
     }
 
-    /// Returns by how much a replica with this state may grow on a full node, because it or a colder one evicts as much.
+    /// Returns by how much a replica with this state may grow on a full node, because it or a colder one evicts as
+    /// much.
     pub(crate) fn evictable_bytes(&self, state: &ShardStateMachine) -> u64 {
         let over = self.used_bytes().saturating_sub(self.0.bytes_max.unwrap_or(u64::MAX));
         let cold = self.0.cold_bytes.load(Ordering::Relaxed).saturating_sub(over);
@@ -95,8 +96,8 @@ impl NodeMemoryCapacity {
         }
     }
 
-    /// Judges whether an excess is real. While replicas catch up, one may have grown by writes for which another has yet
-    /// to apply the evictions: to evict that excess again would empty the cache.
+    /// Judges whether an excess is real. While replicas catch up, one may have grown by writes for which another has
+    /// yet to apply the evictions: to evict that excess again would empty the cache.
     pub(crate) fn update_lag_flag(&self, are_in_step: impl FnOnce() -> bool) {
         let is_over = self.enforced_limit().is_some_and(|(_, bytes_max)| bytes_max < self.used_bytes());
         self.0.is_lagging.store(is_over && !are_in_step(), Ordering::Relaxed);
@@ -120,7 +121,8 @@ impl NodeMemoryCapacity {
         self.0.pressure.notified().await;
     }
 
-    /// Divides the free memory, or the lack of it, among the replicas of data shards. `None`: the node is not half full.
+    /// Divides the free memory, or the lack of it, among the replicas of data shards. `None`: the node is not half
+    /// full.
     pub(crate) fn divide_budgets(
         &self,
         replicas: impl FnOnce(EvictionPolicy) -> Vec<ReplicaMemoryUsage>,

@@ -7,11 +7,11 @@
 //! ```
 //!
 //! The leader records in each entry the shard's byte budget after that entry; the state machine picks the keys to
-//! evict, identically on all replicas. A node that is at least half full tells the leaders of its replicas how much they
-//! may grow. Its *cold* replicas, whose keys have been unused for longest, give memory back, and their writes displace
-//! their own data. The others are *warm*: they may grow a little past the limit meanwhile. So room is made where the
-//! cold keys are, and a node with less memory than the others is not overrun.
-//! Only the state's own bytes count: memory retained by the allocator causes no eviction.
+//! evict, identically on all replicas. A node that is at least half full tells the leaders of its replicas how much
+//! they may grow. Its *cold* replicas, whose keys have been unused for longest, give memory back, and their writes
+//! displace their own data. The others are *warm*: they may grow a little past the limit meanwhile. So room is made
+//! where the cold keys are, and a node with less memory than the others is not overrun. Only the state's own bytes
+//! count: memory retained by the allocator causes no eviction.
 
 use std::collections::BTreeMap;
 use std::mem;

@@ -6,8 +6,9 @@
 //! ```
 //!
 //! While an entry is in flight, arriving commands are batched for the next one; then the shard waits for its turn,
-//! shared with the node's other shards ([`ProposalPacer`]). So a single client never waits, and sixty-four clients share one
-//! entry, one write and one fsync. Commands enter entries, and entries the log, in submission order (decision 23).
+//! shared with the node's other shards ([`ProposalPacer`]). So a single client never waits, and sixty-four clients
+//! share one entry, one write and one fsync. Commands enter entries, and entries the log, in submission order (decision
+//! 23).
 //!
 //! A queued command whose client gave up is dropped, and so certainly not applied; once it is in an entry, its outcome
 //! is unknown until the reply. [`ProposalClaim`], which exactly one side takes, distinguishes the two cases.

@@ -6,8 +6,8 @@
 //! changed by the time the entry is submitted, openraft rejects it.
 //!
 //! Writes to the shard wait meanwhile, so a script first gets only a brief run. One that needs more is tried on a copy
-//! of the state while writes go on ([`Shard::dry_run_scripts`]), and is proposed again only if it ends there. So an endless
-//! script delays others by the brief run alone.
+//! of the state while writes go on ([`Shard::dry_run_scripts`]), and is proposed again only if it ends there. So an
+//! endless script delays others by the brief run alone.
 
 use std::io;
 use std::sync::Arc;

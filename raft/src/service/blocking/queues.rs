@@ -12,13 +12,14 @@
 //!
 //! # Invariants
 //!
-//! 1. A queue's watch registers for the key at the replica ([`Node::register_shared_key_wait`]) before it checks the key, so no
-//!    change is missed.
+//! 1. A queue's watch registers for the key at the replica ([`Node::register_shared_key_wait`]) before it checks the
+//!    key, so no change is missed.
 //! 2. Each turn ends with another check, so no item is left while a client waits, even if a client disconnects or pops
 //!    from another key.
 //! 3. Few watches check at once, and notified ones do not wait for the others: however many keys are awaited, they do
 //!    not crowd out other clients' reads.
-//! 4. Clients with many keys join and leave in steps, one at a time, so the thread's other tasks wait for one step only.
+//! 4. Clients with many keys join and leave in steps, one at a time, so the thread's other tasks wait for one step
+//!    only.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

@@ -224,8 +224,8 @@ impl Subscriber {
         Ok(())
     }
 
-    /// Checks that its user could still make each of its subscriptions. `None` allows everything. Cheap while the rights
-    /// stay the same.
+    /// Checks that its user could still make each of its subscriptions. `None` allows everything. Cheap while the
+    /// rights stay the same.
     pub fn reauthorize(&mut self, rights: Option<&UserRights>) -> Result<(), AccessDenied> {
         let Some(rights) = rights.filter(|it| self.permitted_by.as_ref() != Some(it)) else {
             return Ok(());

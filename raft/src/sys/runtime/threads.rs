@@ -5,8 +5,8 @@
 //!   node-1    shard 1, 3, 5                                        connections 1, 3, 5, ...
 //! ```
 //!
-//! A write reaches its shard through a queue. A read is looked up on the thread of its connection, so one hot key can be
-//! read by all cores.
+//! A write reaches its shard through a queue. A read is looked up on the thread of its connection, so one hot key can
+//! be read by all cores.
 
 use std::future::poll_fn;
 use std::io;

@@ -1,7 +1,8 @@
 //! How long a call may take and how large its reply may be, judged before it runs: slow work stays off the threads that
 //! serve other shards, and large replies out of shared batches.
 //!
-//! A *step* is about one lookup and change in a tree: a microsecond or two. Estimates are generous and affect no result.
+//! A *step* is about one lookup and change in a tree: a microsecond or two. Estimates are generous and affect no
+//! result.
 
 use steadfast_codec::limits;
 

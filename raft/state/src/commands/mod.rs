@@ -1,12 +1,12 @@
 //! Operations on data: one file each, from which everything else is derived.
 //!
 //! ```text
-//!   SET k v EX 60  -->  Operation "SET"  -->  parse: Args --> run: Edit or View --> Output
-//!    name, arguments    by its number         bad arguments   pure, on every       rendered by HTTP,
-//!                       in the log            stop here       replica alike        Redis and the CLI
+//!   SET k v EX 60  -->  CommandSpec    -->  ArgParser    -->  handler      -->  CallReply
+//!   name, arguments     by its number       bad arguments     pure, on every    rendered by HTTP,
+//!                       in the log          stop here         replica alike     Redis and the CLI
 //! ```
 //!
-//! An operation is declared once, as an [`CommandSpec`] in a file of its own, and listed in [`OPERATIONS`].
+//! An operation is declared once, as a [`CommandSpec`] in a file of its own, and listed in [`OPERATIONS`].
 //! How it is stored, forwarded between nodes, counted in metrics and shown in the docs comes from
 //! there. `CONTRIBUTING.md` adds one step by step.
 //!
@@ -14,8 +14,8 @@
 //!
 //! 1. An operation's position in the list is its permanent number: logs store it.
 //! 2. An entry has the same results in every later release: replicas of two releases apply the same entries. So each
-//!    operation is listed under the release that brought it, a later option says so with [`ArgParser::require_release`], and a changed
-//!    limit or behaviour depends on [`WriteView::release`].
+//!    operation is listed under the release that brought it, a later option says so with
+//!    [`ArgParser::require_release`], and a changed limit or behaviour depends on [`WriteView::release`].
 //! 3. An operation that fails has changed nothing.
 
 use std::sync::LazyLock;

@@ -143,7 +143,8 @@ pub struct EvictionDirective {
     pub bytes_max: u64,
     /// How many keys it removes at most. Replicas of different versions must agree on it.
     pub keys_max: u32,
-    /// The hashes of keys that clients have read since the last report, from [`crate::keyspace::access_stats::key_hash`].
+    /// The hashes of keys that clients have read since the last report, from
+    /// [`crate::keyspace::access_stats::key_hash`].
     pub reads: Vec<u32>,
     /// The same for namespaces that count uses, each with the index of its namespace.
     pub namespace_reads: Vec<(u8, u32)>,

@@ -1,6 +1,6 @@
 //! Log entries, the commands in them, and the state machine's replies.
 //!
-//! An [`CommandEntry`] is a timestamp and a list of commands; each command has its own reply. Everything that
+//! A [`CommandEntry`] is a timestamp and a list of commands; each command has its own reply. Everything that
 //! affects a result is in the entry or in the state, never in configuration (decision 2).
 
 use std::ops::RangeInclusive;
@@ -31,7 +31,8 @@ pub struct CommandEntry {
     pub expired_max: u32,
     /// The eviction to run after its commands. Only if every replica supports it.
     pub eviction: Option<EvictionDirective>,
-    /// At most [`steadfast_codec::limits::ENTRY_COMMANDS_MAX`], applied in order. None: a tick, which only advances the time.
+    /// At most [`steadfast_codec::limits::ENTRY_COMMANDS_MAX`], applied in order. None: a tick, which only advances the
+    /// time.
     pub commands: Vec<LogCommand>,
 }
 

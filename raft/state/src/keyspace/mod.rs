@@ -5,13 +5,13 @@
 //! 1. A key exists while it is stored and its deadline, if it has one, is after `now`. Keys past
 //!    their deadline are absent at once, and removed a bounded number per entry.
 //! 2. `deadlines` holds one item for each stored key with a deadline, and no other.
-//! 3. `applied` counts the operations that changed a key, and since 0.3 the removals of expired fields (decision 4). The
-//!    revision of a key is that count right after its last change.
+//! 3. `applied` counts the operations that changed a key, and since 0.3 the removals of expired fields (decision 4).
+//!    The revision of a key is that count right after its last change.
 //! 4. `bytes` is the sum over all stored keys of what [`accounted_bytes`] returns.
 //! 5. Keys and values are copies of the entry's: a slice would pin the buffer it came in.
 //! 6. No collection is empty except a lease, and `collections` counts them.
 //! 7. `expiring_bytes` is the share of `bytes` in keys with a deadline.
-//! 8. `field_ends` holds one item for each hash with expiring fields: their earliest deadline.
+//! 8. `field_deadlines` holds one item for each hash with expiring fields: their earliest deadline.
 //! 9. A missing key may have a lease: the right to store it, conditional on the lease's revision. Any write or delete
 //!    of the key ends the lease.
 

@@ -5,9 +5,9 @@
 //!   segment              0       1        2         3         4
 //! ```
 //!
-//! Prefixes do not overlap, so they cut the keys into segments: the odd ones are namespaces. When the namespaces change,
-//! the totals of the segments are read from the branches of the tree, without a scan; writes then keep them current.
-//! Without namespaces there are no segments.
+//! Prefixes do not overlap, so they cut the keys into segments: the odd ones are namespaces. When the namespaces
+//! change, the totals of the segments are read from the branches of the tree, without a scan; writes then keep them
+//! current. Without namespaces there are no segments.
 
 use std::sync::Arc;
 
@@ -153,7 +153,8 @@ impl ShardNamespaces {
         self.settings.list().iter().filter_map(|it| it.policy).any(|own| own.scope() < policy.scope())
     }
 
-    /// Returns the keys that both `policy` and their namespace allow to be evicted: all, or `only` those of one namespace.
+    /// Returns the keys that both `policy` and their namespace allow to be evicted: all, or `only` those of one
+    /// namespace.
     pub(super) fn eviction_candidates(&self, policy: EvictionPolicy, only: Option<usize>) -> Vec<EvictionCandidates> {
         let (mut found, mut before) = (Vec::new(), KeyTotals::default());
         for (segment, usage) in self.segments.iter().enumerate() {

@@ -9,8 +9,8 @@ use crate::keyspace::stored::StoredKey;
 use crate::keyspace::tree::KeyTree;
 
 impl Keyspace {
-    /// Returns how many were stored. The cost is the height of the tree, and one pass over the deadlines if some of them
-    /// go and others stay.
+    /// Returns how many were stored. The cost is the height of the tree, and one pass over the deadlines if some of
+    /// them go and others stay.
     fn remove_prefix(&mut self, prefix: &[u8]) -> usize {
         let before = self.stored.root.usage();
         self.stored.remove_range(prefix, prefix_end(prefix).as_deref());

@@ -1,8 +1,8 @@
 //! Writes that exceed a limit of a namespace are undone.
 //!
-//! A write is applied first and checked afterwards, so no operation has to predict its size. Operations store only under
-//! the keys that they declare: putting those back undoes the write. A write that grows nothing always passes, so a
-//! namespace that is over a lowered limit can shrink.
+//! A write is applied first and checked afterwards, so no operation has to predict its size. Operations store only
+//! under the keys that they declare: putting those back undoes the write. A write that grows nothing always passes, so
+//! a namespace that is over a lowered limit can shrink.
 
 use std::collections::BTreeMap;
 

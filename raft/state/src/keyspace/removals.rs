@@ -1,7 +1,7 @@
 //! What is remembered of removed keys, so that `WATCH` notices a key that came and went.
 //!
-//! A table of fixed size keeps, by hash, the revision that each key had when it was removed. A bucket has the few highest
-//! revisions of its keys, and one bound for all others.
+//! A table of fixed size keeps, by hash, the revision that each key had when it was removed. A bucket has the few
+//! highest revisions of its keys, and one bound for all others.
 //!
 //! # Invariant
 //!

@@ -1,7 +1,7 @@
 //! The value types other than strings.
 //!
-//! Each type is one of two structures, or both: a [`ItemSequence`], and a [`super::map::FieldMap`] over one. Clones share
-//! unchanged parts, so a view of a collection is free and a change costs only its own size.
+//! Each type is one of two structures, or both: an [`ItemSequence`], and a [`super::map::FieldMap`] over one. Clones
+//! share unchanged parts, so a view of a collection is free and a change costs only its own size.
 
 use steadfast_codec::types::{LogTime, Value};
 use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout};

@@ -9,9 +9,9 @@
 //! An entry is found by index, since each child stores its count, or, in a sorted sequence, by prefix. So a list's
 //! thousandth item, a member's rank and a random member cost the same as any lookup.
 //!
-//! It is a persistent B+tree like that of keys ([`crate::keyspace::tree`]), but separate, because its entries are small and
-//! belong to one key. A ten-byte item takes 14 bytes here, against some 50 as its own allocation, and adjacent items
-//! are read together. Leaves are immutable: a change copies two KiB into a new leaf, and a clone (a snapshot in
+//! It is a persistent B+tree like that of keys ([`crate::keyspace::tree`]), but separate, because its entries are small
+//! and belong to one key. A ten-byte item takes 14 bytes here, against some 50 as its own allocation, and adjacent
+//! items are read together. Leaves are immutable: a change copies two KiB into a new leaf, and a clone (a snapshot in
 //! progress, a reply) may keep the old one.
 //!
 //! # Invariants

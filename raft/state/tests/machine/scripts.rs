@@ -24,8 +24,8 @@
 //!
 //! A `DECISION` is `add PEER`, `replace NODE PEER`, `remove|drain|undrain NODE`, `pause`, `resume`,
 //! `place SHARD NODE ...`, `take-back SHARD`, `forget NODE` or `end OPERATION [WHY]`.
-//! `bootstrap` numbers the nodes from 1 and gives them three shards, 0 to 2. `COND` is `absent`, `present` or a revision. Without `at` the time stands still; without
-//! `expired_max` an entry removes up to ten keys.
+//! `bootstrap` numbers the nodes from 1 and gives them three shards, 0 to 2. `COND` is `absent`, `present` or a
+//! revision. Without `at` the time stands still; without `expired_max` an entry removes up to ten keys.
 
 use std::error::Error;
 use std::fmt::Write;

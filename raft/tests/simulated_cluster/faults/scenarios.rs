@@ -17,8 +17,8 @@
 //! | divide   | a leader is cut off, at first with a replica that  | an index from a leader that is    |
 //! |          | is read from and then has another                  | none any more                     |
 //!
-//! A trap first heals everything and waits until all voters of one shard follow a leader, then sends [`ProbeClients`] where
-//! the guarantee would break.
+//! A trap first heals everything and waits until all voters of one shard follow a leader, then sends [`ProbeClients`]
+//! where the guarantee would break.
 
 use super::*;
 use crate::client::KEYS;

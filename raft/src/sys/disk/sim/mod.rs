@@ -23,12 +23,12 @@
 //!    What stands below a lost directory is lost, however often it was synced.
 //! 4. *Failed syncs.* After [`SimDisk::fail_next_sync`] the unsynced bytes count as clean: a later
 //!    sync succeeds and yet does not make them durable, as on Linux.
-//! 5. *Processes.* [`SimDisk::kill_process`] ends the process: what it wrote stays, its locks are free, its handles fail.
-//!    [`SimDisk::die_after`] ends it in the middle of an operation; a write then reaches the page cache in part.
-//! 6. *Full disks.* [`SimDisk::set_free_bytes`] bounds the bytes of all named files, and [`SimDisk::set_refusal`] makes it reject new
-//!    files, or all changes, whatever space seems free.
-//! 7. *Threads.* After [`SimDisk::set_blocking`] it is used like a real disk, by threads that may block. Use by a thread that
-//!    must not is detected ([`SimDisk::forbid_current_thread`]).
+//! 5. *Processes.* [`SimDisk::kill_process`] ends the process: what it wrote stays, its locks are free, its handles
+//!    fail. [`SimDisk::die_after`] ends it in the middle of an operation; a write then reaches the page cache in part.
+//! 6. *Full disks.* [`SimDisk::set_free_bytes`] bounds the bytes of all named files, and [`SimDisk::set_refusal`] makes
+//!    it reject new files, or all changes, whatever space seems free.
+//! 7. *Threads.* After [`SimDisk::set_blocking`] it is used like a real disk, by threads that may block. Use by a
+//!    thread that must not is detected ([`SimDisk::forbid_current_thread`]).
 //!
 //! Everything random comes from one seed, and nothing depends on the order of a hash map, so the
 //! same calls give the same disk.

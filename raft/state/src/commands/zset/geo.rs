@@ -9,8 +9,8 @@
 //! So nearby places mostly have nearby scores, and a rectangle is a few score ranges. Every member in those is then
 //! checked by distance.
 //!
-//! Places are stored by arithmetic that is the same on every machine. Distances are not, and replicas must agree (decision 2): so
-//! only the leader searches for what is to be stored.
+//! Places are stored by arithmetic that is the same on every machine. Distances are not, and replicas must agree
+//! (decision 2): so only the leader searches for what is to be stored.
 
 use std::f64::consts::PI;
 use std::ops::Range;

@@ -1,7 +1,7 @@
 //! Streams: entries in the order of their ids, and groups whose consumers share them.
 //!
-//! A whole stream is stored as records in one [`ItemSequence`], in byte order. So a change costs its own size, whatever the
-//! stream holds, and counting the records between two positions costs only their lookups.
+//! A whole stream is stored as records in one [`ItemSequence`], in byte order. So a change costs its own size, whatever
+//! the stream holds, and counting the records between two positions costs only their lookups.
 //!
 //! ```text
 //!   0 head                             last id | greatest deleted id | entries ever added u64 | last number u64
