@@ -6,7 +6,7 @@
 //!     -> stop nodes -> environment down
 //! ```
 //!
-//! [`crate::command::validate_key_line`] writes the results into the same folder.
+//! [`crate::command::check`] writes the results into the same folder.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! The HTTP port's limits: those of its [listener](crate::subscribe_to_news), and those of its own routes.
+//! The HTTP port's limits: those of its [listener](crate::listener), and those of its own routes.
 
 use std::sync::Arc;
 use std::time::Duration;

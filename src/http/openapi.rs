@@ -1,7 +1,7 @@
 //! The API as an OpenAPI 3.1 document, served at `/openapi.json` and checked in under `docs/`.
 //!
 //! Body schemas are derived from the wire types, and operations from the table of
-//! [`routes`](super::routes_from_openapi). Tests compare the result with the copy in `docs/`, with
+//! [`routes`](super::routes). Tests compare the result with the copy in `docs/`, with
 //! `docs/http.md` and with a real node.
 
 use std::collections::BTreeSet;

@@ -1,6 +1,6 @@
 //! How a connection command is declared, and what follows from that: its permission, its audit record, its errors.
 //!
-//! The declarations are in [`super::parse_command_rule_edit`].
+//! The declarations are in [`super::commands`].
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

@@ -7,7 +7,7 @@
 //! So the commands of one shard take effect in arrival order (decision 23), whatever keys they touch. There is no order
 //! across shards.
 //!
-//! Replies of reads that exceed the budget ([`super::parse_capacity`]) are dropped, and the reads are retried one by
+//! Replies of reads that exceed the budget ([`super::capacity`]) are dropped, and the reads are retried one by
 //! one.
 
 use std::collections::VecDeque;

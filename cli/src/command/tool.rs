@@ -93,7 +93,7 @@ impl<C: clap::Subcommand> ToolCommandLine<C> {
 }
 
 /// Parses the arguments of a tool. Prints and exits on errors, help and descriptions.
-#[expect(clippy::print_stdout, reason = "as clap does for help")]
+#[expect(clippy::print_stdout, clippy::exit, reason = "as clap does for help")]
 pub fn parse_or_exit(command: clap::Command) -> clap::ArgMatches {
     if env::args_os().nth(1).is_some_and(|word| word == DESCRIBE_ARG) {
         let description = serde_json::to_string(&ToolCommandDescription::from_command(command));

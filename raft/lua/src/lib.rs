@@ -16,7 +16,7 @@
 //!
 //! 1. No state carries over between scripts.
 //! 2. A script ends within [`limits::SCRIPT_TIME_MAX`], or soon after, whatever it catches.
-//! 3. A script that exceeds any [`parse_limit`] fails, whatever it catches.
+//! 3. A script that exceeds any [`limit`] fails, whatever it catches.
 
 #![expect(
     clippy::wildcard_enum_match_arm,

@@ -1,5 +1,4 @@
-//! The adapter over [`State`](steadfast_state::machine::ShardStateMachine) that openraft drives. Every decision is in
-//! `State`; [`super::apply`] schedules the work.
+//! The adapter that openraft drives. Every decision is in [`ShardStateMachine`]; [`super::apply`] schedules the work.
 //!
 //! Readers take the lock for one lookup, apply for one batch; nobody awaits under it. A snapshot
 //! is built from an O(1) copy, so it stalls neither.

@@ -9,7 +9,7 @@
 //! A round takes what waits and then sends, so no read joins frames that are on their way. Rounds
 //! follow each other; one that hangs because a peer is silent holds the next up for
 //! [`ROUND_BLOCK_MAX`] only, and goes on beside it with the groups that are still undecided. What makes
-//! a peer's word count stands in [`crate::replica::decode_local_request::confirm_plan`].
+//! a peer's word count stands in [`crate::replica::read::confirm`].
 //!
 //! Where one peer makes a majority, the one that answered first of late is asked alone. The others are asked once it
 //! says no, or nothing for [`HEDGE_DELAY`].

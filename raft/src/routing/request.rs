@@ -44,7 +44,7 @@ pub(crate) trait ShardRequest: Send + Sync {
         None
     }
 
-    /// Appends it is [forwarded](super::forward_to_leader), beginning with a tag.
+    /// Appends it is [forwarded](super::forward), beginning with a tag.
     fn encode_request(&self, out: &mut impl ByteSink);
 
     /// Appends its response, beginning with a tag.

@@ -14,7 +14,7 @@
 //! for the next leader, as long as a majority has room.
 //!
 //! A forwarded request is never forwarded again. One whose [`ForwardingMode`] forbids forwarding waits for a
-//! leader and is told where it is, or reads from a follower ([`crate::replica::decode_local_request::read_index`]).
+//! leader and is told where it is, or reads from a follower ([`crate::replica::read::read_index`]).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -14,7 +14,7 @@
 //! | 1 .. 127 | dialler  | a request, see [`PeerRequestKind`]                                  |
 //! | 128      | acceptor | the answer                                               |
 //! | 129      | acceptor | a refusal: reason `u8`, text                             |
-//! | 130      | either   | goodbye: why the connection ends, see [`super::test_refusal`] |
+//! | 130      | either   | goodbye: why the connection ends, see [`super::refusal`] |
 //! | 131      | acceptor | go away: send no more requests; earlier ones complete    |
 //!
 //! Outgoing frames are coalesced into as few writes as possible.

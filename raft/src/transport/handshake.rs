@@ -1,6 +1,6 @@
 //! The handshake: two nodes identify and authenticate each other before the first frame.
 //!
-//! Both ends identify themselves, and prove that they know the cluster's token ([`super::test_token`]). All messages
+//! Both ends identify themselves, and prove that they know the cluster's token ([`super::token`]). All messages
 //! have the same fixed header, so that a proxy in a test can read who talks to whom:
 //!
 //! ```text
@@ -13,7 +13,7 @@
 //! purpose or ids. `purpose` is 1 for requests, 2 for snapshots and 3 for bootstrap. A cluster or node of 0 means none,
 //! a `to` of 0 any listener. The rest of a hello is `directory u128 | boots | recovered u64 | synced u64 | lease ms u32
 //! | peer text | http text | zone text | build
-//! text` ([`super::boots`], [`steadfast_codec`]), that of a refusal is [`super::test_refusal`]'s, that of a challenge
+//! text` ([`super::boots`], [`steadfast_codec`]), that of a refusal is [`super::refusal`]'s, that of a challenge
 //! is a nonce of 32 bytes, that of a proof a nonce and a MAC of 32, that of a seal a MAC.
 //!
 //! The header never changes; any change after it needs a new version. So does a new kind of command: see [`VERSION`].

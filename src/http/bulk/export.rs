@@ -5,7 +5,7 @@
 //! starts, so early errors are ordinary problem responses. A later error aborts the connection
 //! without an end mark.
 //!
-//! A collection too large for a page is read in parts: see [`super::large_value_reply`].
+//! A collection too large for a page is read in parts: see [`super::large`].
 
 use std::io;
 use std::sync::Arc;

@@ -3,6 +3,8 @@
 //! Arity errors, permissions, audit records, `COMMAND`, the manual, and what runs before a login, inside `MULTI` and in
 //! subscriber mode all come from it.
 
+#![expect(clippy::needless_pass_by_value, reason = "all handlers have one signature")]
+
 use steadfast_codec::limits;
 use steadfast_raft::service::pubsub::SubscriptionKind::{self, Channel, Pattern, ShardChannel};
 use steadfast_state::commands::KeySpec;

@@ -10,7 +10,7 @@
 //! # Changing members
 //!
 //! The leader compares the map with Raft's membership and takes the next step
-//! ([`crate::replica::decode_membership`]), so an interrupted change resumes by itself. At the end it
+//! ([`crate::replica::membership`]), so an interrupted change resumes by itself. At the end it
 //! reports `Changed{number, made}`, on which the old or the new replicas erase their data. So a
 //! report must be final:
 //!

@@ -1,5 +1,5 @@
 //! Where replicas should go next: a map in, one decision out. It asks nobody and waits for nothing,
-//! so a plan is this very code, run to its end on a copy of the map ([`super::plan_request`]).
+//! so a plan is this very code, run to its end on a copy of the map ([`super::plan`]).
 //!
 //! In this order, each only where nothing before it is left to do:
 //!

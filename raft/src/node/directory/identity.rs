@@ -7,8 +7,8 @@
 //! in version 3:                         release major u16 | minor u16
 //! ```
 //!
-//! (in a [`super::record_fixture`], boots as in [`crate::transport::boots`], claim as in
-//! [`crate::transport::parse_bootstrap`])
+//! (in a [`super::atomic_file`], boots as in [`crate::transport::boots`], claim as in
+//! [`crate::transport::bootstrap`])
 //!
 //! # Invariants
 //!

@@ -12,7 +12,7 @@
 //! The sequence is compared only for a *new* start: within one, reports may overtake each other.
 //!
 //! Best effort: what nobody remembered yet is not detected. The file `memory`, in a
-//! [`super::record_fixture`]: `count u16 | (node u32 | directory u128 | boot u64 | nonce u64 | sequence
+//! [`super::atomic_file`]: `count u16 | (node u32 | directory u128 | boot u64 | nonce u64 | sequence
 //! u64) ...`.
 
 use std::collections::BTreeMap;

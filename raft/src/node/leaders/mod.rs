@@ -94,7 +94,7 @@ impl LeaderBalancer {
     }
 
     pub(crate) fn transfers_to_report(&self) -> Vec<LeaderTransferRecord> {
-        self.lock_state().transfers.to_report(Instant::now())
+        self.lock_state().transfers.prune_and_report(Instant::now())
     }
 
     fn lock_state(&self) -> MutexGuard<'_, LeaderBalancerState> {
@@ -311,7 +311,7 @@ impl RecentLeaderTransfers {
         }
     }
 
-    fn to_report(&mut self, now: Instant) -> Vec<LeaderTransferRecord> {
+    fn prune_and_report(&mut self, now: Instant) -> Vec<LeaderTransferRecord> {
         self.entries.retain(|it| now.duration_since(it.at) < limits::MANUAL_LEADER_HOLD);
         let aged = |it: &TimedLeaderTransfer| {
             let age_ms = now.duration_since(it.at).as_millis();

@@ -20,7 +20,7 @@
 //! - It stays where it is for [`limits::LEADER_STABLE_MIN`] after each change of leader, and for
 //!   [`limits::MANUAL_LEADER_HOLD`] where an operator chose.
 //! - It moves at most [`limits::TRANSFERS_MAX`] times in [`limits::TRANSFERS_WINDOW`], whoever led
-//!   it meanwhile ([`crate::node::plot_leaders`]).
+//!   it meanwhile ([`crate::node::leaders`]).
 //! - A node transfers one shard at a time, because a decision is one shard; and none while it is
 //!   about to stop or cannot write: then it gives away all it leads, by [`pick_successor`].
 

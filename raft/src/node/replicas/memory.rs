@@ -1,5 +1,5 @@
 //! The memory limit. The cluster chooses the eviction policy, each node says how much must go, and
-//! each shard's leader evicts. See [`crate::replica::write_snapshot::get_or_set_eviction`].
+//! each shard's leader evicts. See [`crate::replica::write::eviction`].
 
 use bytes::Bytes;
 use steadfast_codec::types::{GroupId, NodeId, ShardId};

@@ -1,5 +1,5 @@
 //! The replicas on this node. [`LocalReplicas`] owns them and their shared resources. Other parts look
-//! them up here; only [`crate::cluster::decode_membership`] opens and closes them.
+//! them up here; only [`crate::cluster::membership`] opens and closes them.
 //!
 //! Two replicas on one log would vote twice, so each group has a single opener: the holder of the
 //! join lock for the meta shard, and the task that follows the map for all others.

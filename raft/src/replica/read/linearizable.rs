@@ -4,7 +4,7 @@
 //! taken first, and then the round starts; later arrivals wait for the next one.
 //!
 //! Rounds belong to the node, which confirms all its shards with one frame to each peer: see
-//! [`super::confirm_plan`] for when such a round is valid. Otherwise openraft confirms this shard alone.
+//! [`super::confirm`] for when such a round is valid. Otherwise openraft confirms this shard alone.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

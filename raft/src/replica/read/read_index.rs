@@ -10,7 +10,7 @@
 //!
 //! *A read sees every write acknowledged before it arrived.* The request is sent after the read arrived: reads
 //! never join one already in flight ([`mod@super::coalesce`]). The leader runs a quorum check after
-//! receiving it ([`super::confirm_plan`]), so its state then reflects every write acknowledged earlier, by any
+//! receiving it ([`super::confirm`]), so its state then reflects every write acknowledged earlier, by any
 //! leader. The index is that state's position. Anything applied anywhere is committed, and a committed index has
 //! exactly one entry, so any state at or past that index reflects them too. Slot ownership is part of the state,
 //! and is checked under the same lock.

@@ -52,7 +52,7 @@ pub struct BatchOptions {
     /// A release that all nodes run, as far as the sender knows. A shard applies this batch, and all later entries, by
     /// the rules of that release at least. Before 0.3 it is not encoded, and neither is `is_transaction`.
     pub release: ReleaseVersion,
-    /// Whether a [limit](crate::parse_limit) that one call exceeds undoes them all.
+    /// Whether a [limit](crate::limit) that one call exceeds undoes them all.
     pub is_transaction: bool,
     /// Most bytes of all replies together: a call that would exceed it is not executed.
     pub output_bytes_max: u32,

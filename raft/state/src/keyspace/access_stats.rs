@@ -1,4 +1,4 @@
-//! Key usage counts, for [`super::get_or_set_eviction`]. Replicas must agree on them, so they are part of the state.
+//! Key usage counts, for [`super::eviction`]. Replicas must agree on them, so they are part of the state.
 //!
 //! ```text
 //!              a use        counts decay

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! The client gets the script's result once the entry is applied. It must be applied to exactly the state that was
-//! copied: [`steadfast_raft::replica::write_snapshot::propose`] ensures that, and [`ScriptReply::merge_into`] verifies
+//! copied: [`steadfast_raft::replica::write::propose`] ensures that, and [`ScriptReply::merge_into`] verifies
 //! it.
 
 use steadfast_codec::limits;

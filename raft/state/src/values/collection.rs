@@ -200,7 +200,7 @@ impl Collection {
         self.entries().len()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 

@@ -1,5 +1,7 @@
 //! Scripts test single commands; property tests check invariants over any log.
 
+#![cfg(test)]
+
 mod batches;
 mod codec;
 mod content;

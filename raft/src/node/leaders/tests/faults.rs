@@ -145,7 +145,7 @@ impl BalancerModel {
     fn exchange_transfers(&mut self) {
         let now = self.now();
         let running = |node: &&mut BalancerModelNode| node.up.is_some();
-        let told: Vec<_> = self.nodes.iter_mut().filter(running).map(|node| node.moves.to_report(now)).collect();
+        let told: Vec<_> = self.nodes.iter_mut().filter(running).map(|node| node.moves.prune_and_report(now)).collect();
         for node in self.nodes.iter_mut().filter(|node| node.up.is_some()) {
             told.iter().for_each(|moves| node.moves.merge_from_peer(moves, now));
         }

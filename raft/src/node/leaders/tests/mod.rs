@@ -177,18 +177,18 @@ fn transfers_from_any_node_count_for_a_minute() {
     let (mut here, mut there) = (RecentLeaderTransfers::default(), RecentLeaderTransfers::default());
     here.record((GROUP, TO), term(5), TransferCause::Preference, start);
     let later = start + Duration::from_secs(20);
-    there.merge_from_peer(&here.to_report(later), later);
+    there.merge_from_peer(&here.prune_and_report(later), later);
     there.record((GROUP, NodeId(1)), term(6), TransferCause::Preference, later);
-    here.merge_from_peer(&there.to_report(later), later);
+    here.merge_from_peer(&there.prune_and_report(later), later);
     for moves in [&here, &there] {
         assert_eq!(moves.recent_count(GROUP, later), 2, "each counts once");
         assert_eq!(moves.recent_count(GroupId::first_attempt(ShardId(3)), later), 0);
         assert_eq!(moves.recent_count(GROUP, start + limits::TRANSFERS_WINDOW), 1, "ages travel along");
         assert_eq!(moves.recent_count(GROUP, later + limits::TRANSFERS_WINDOW), 0);
     }
-    assert_eq!(here.to_report(later)[0].age_ms, 20_000);
+    assert_eq!(here.prune_and_report(later)[0].age_ms, 20_000);
     let end = later + limits::MANUAL_LEADER_HOLD;
-    assert!(here.to_report(end).is_empty(), "it is forgotten in the end");
+    assert!(here.prune_and_report(end).is_empty(), "it is forgotten in the end");
 }
 
 #[test]
@@ -215,14 +215,14 @@ fn recent_transfer_list_is_limited_in_size() {
     for number in 0..100 {
         moves.record((GROUP, TO), term(number), TransferCause::Operator, now);
     }
-    let told = moves.to_report(now);
+    let told = moves.prune_and_report(now);
     let terms: Vec<u64> = told.iter().map(|it| it.term).collect();
     assert_eq!(terms, [96, 97, 98, 99], "the newest of a shard stay");
     for shard in 0..2_000 {
         let group = GroupId::first_attempt(ShardId(shard));
         moves.record((group, TO), term(1), TransferCause::Operator, now);
     }
-    assert_eq!(moves.to_report(now).len(), limits::TRANSFERS_KEPT_MAX);
+    assert_eq!(moves.prune_and_report(now).len(), limits::TRANSFERS_KEPT_MAX);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! `XREAD` and `XREADGROUP`: reading the entries after an id, in one or more streams.
 //!
 //! Both reply at once, with nil if there is nothing. For a blocked client, the caller retries: see
-//! [`crate::commands::wait_command`].
+//! [`crate::commands::wait`].
 
 use std::ops::Range;
 

@@ -4,7 +4,7 @@
 //!   entry   version u8 | stamp u64 | expired_max u32 | eviction | commands u16 | command ...
 //! ```
 //!
-//! Version 1 has no eviction, version 2 has one ([`super::get_or_set_eviction`]), and in version 3 it includes
+//! Version 1 has no eviction, version 2 has one ([`super::eviction`]), and in version 3 it includes
 //! reads of namespaces. Most commands are requests: [`request`] has their forms, and [`result`] those of their results.
 //!
 //! # Invariants
