@@ -72,13 +72,13 @@ pub(crate) struct CertsFlags {
 
 /// What the nodes of a cluster on this machine share.
 #[derive(Clone, Debug)]
-pub(crate) struct LocalCertificates {
+pub(crate) struct DevClusterCertificates {
     pub(crate) ca: PathBuf,
     pub(crate) node: PathBuf,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum CertificateSubject<'a> {
+enum CertificateSubjectKind<'a> {
     /// A node with these host names.
     Node(&'a [&'a str]),
     Client(&'a str),
@@ -97,7 +97,7 @@ pub(crate) fn run(flags: &CertsFlags) -> anyhow::Result<()> {
     written.context("the files were created, but printing the summary failed")
 }
 
-impl LocalCertificates {
+impl DevClusterCertificates {
     pub(crate) fn create(dir: &Path) -> anyhow::Result<Self> {
         let nodes = vec!["localhost".to_owned()];
         let (dir, clients) = (dir.to_owned(), Vec::new());
@@ -109,8 +109,8 @@ impl LocalCertificates {
 /// Returns the names of the new files, each with the setting that uses it.
 fn create_certificates(flags: &CertsFlags) -> anyhow::Result<Vec<(String, &'static str)>> {
     let nodes: Vec<Vec<&str>> = flags.nodes.iter().map(|node| node.split(',').collect()).collect();
-    let holders = nodes.iter().map(|names| CertificateSubject::Node(names));
-    let holders: Vec<_> = holders.chain(flags.clients.iter().map(|it| CertificateSubject::Client(it))).collect();
+    let holders = nodes.iter().map(|names| CertificateSubjectKind::Node(names));
+    let holders: Vec<_> = holders.chain(flags.clients.iter().map(|it| CertificateSubjectKind::Client(it))).collect();
     validate_subjects(&holders)?;
     let dir = &flags.dir;
     fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
@@ -118,8 +118,8 @@ fn create_certificates(flags: &CertsFlags) -> anyhow::Result<Vec<(String, &'stat
     let mut made = Vec::new();
     for holder in holders {
         let (name, flag) = match holder {
-            CertificateSubject::Node(names) => (format!("{}.pem", names[0]), "--tls-cert of this node"),
-            CertificateSubject::Client(name) => (format!("client-{name}.pem"), "--cert of this client"),
+            CertificateSubjectKind::Node(names) => (format!("{}.pem", names[0]), "--tls-cert of this node"),
+            CertificateSubjectKind::Client(name) => (format!("client-{name}.pem"), "--cert of this client"),
         };
         let key = generate_key()?;
         let signed = certificate_params(holder, flags.days)?.signed_by(&key, &ca)?;
@@ -130,7 +130,7 @@ fn create_certificates(flags: &CertsFlags) -> anyhow::Result<Vec<(String, &'stat
 }
 
 /// Rejects names that are invalid in a certificate or would share a file.
-fn validate_subjects(holders: &[CertificateSubject<'_>]) -> anyhow::Result<()> {
+fn validate_subjects(holders: &[CertificateSubjectKind<'_>]) -> anyhow::Result<()> {
     if holders.is_empty() {
         bail!("no hosts given; list the nodes' hosts: steadfast certs db1.example db2.example");
     }
@@ -138,8 +138,8 @@ fn validate_subjects(holders: &[CertificateSubject<'_>]) -> anyhow::Result<()> {
     let mut files = BTreeSet::new();
     for holder in holders {
         let (names, file) = match holder {
-            CertificateSubject::Node(names) => (*names, names[0].to_owned()),
-            CertificateSubject::Client(name) => (std::slice::from_ref(name), format!("client-{name}")),
+            CertificateSubjectKind::Node(names) => (*names, names[0].to_owned()),
+            CertificateSubjectKind::Client(name) => (std::slice::from_ref(name), format!("client-{name}")),
         };
         for name in names {
             let is_name = name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.bytes().all(plain);
@@ -194,16 +194,16 @@ fn ca_params(key: &KeyPair) -> anyhow::Result<CertificateParams> {
     Ok(params)
 }
 
-fn certificate_params(holder: CertificateSubject<'_>, days: u32) -> anyhow::Result<CertificateParams> {
+fn certificate_params(holder: CertificateSubjectKind<'_>, days: u32) -> anyhow::Result<CertificateParams> {
     use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
     let (name, reached_by, purposes) = match holder {
-        CertificateSubject::Node(names) => {
+        CertificateSubjectKind::Node(names) => {
             // For clients on the node's own machine.
             let all = names.iter().chain(&["localhost", "127.0.0.1", "::1"]);
             let all: BTreeSet<_> = all.map(|&name| name.to_owned()).collect();
             (names[0], all.into_iter().collect(), vec![ServerAuth, ClientAuth])
         }
-        CertificateSubject::Client(name) => (name, Vec::new(), vec![ClientAuth]),
+        CertificateSubjectKind::Client(name) => (name, Vec::new(), vec![ClientAuth]),
     };
     let mut params = params_valid_for(days, reached_by)?;
     params.distinguished_name.push(DnType::CommonName, name);
@@ -248,7 +248,7 @@ pub(crate) fn run_for_test(dir: &Path, words: &[&str]) -> anyhow::Result<()> {
 #[cfg(test)]
 pub(crate) fn write_expired_certificate(dir: &Path, node: &str) -> anyhow::Result<()> {
     let (ca, key) = (load_or_create_ca(dir, false)?, generate_key()?);
-    let mut params = certificate_params(CertificateSubject::Node(&[node]), 1)?;
+    let mut params = certificate_params(CertificateSubjectKind::Node(&[node]), 1)?;
     params.not_before -= Duration::days(9);
     params.not_after = params.not_before + Duration::days(7);
     let text = params.signed_by(&key, &ca)?.pem() + &key.serialize_pem();
@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn invalid_names_are_refused_before_any_file_is_created() {
+    fn cert_generation_refuses_invalid_names_before_creating_files() {
         let root = tempfile::tempdir().expect("a directory");
         let dir = root.path().join("certs");
         for bad in [

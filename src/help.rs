@@ -53,7 +53,7 @@ mod tests {
     use crate::build_cli;
 
     #[test]
-    fn every_command_is_in_exactly_one_group() {
+    fn cli_help_lists_every_command_in_exactly_one_group() {
         let mut grouped = COMMAND_GROUPS.map(|(_, names)| names).concat();
         let command = build_cli();
         let visible = command.get_subcommands().filter(|it| !it.is_hide_set());

@@ -7,12 +7,12 @@ use steadfast_raft::node::api::{Collection, CollectionItemPage, ValueType};
 
 /// Makes the lines of one collection: a first one, then continuation lines.
 #[derive(Debug)]
-pub(crate) struct CollectionLineBuilder {
+pub(crate) struct CollectionExportEncoder {
     /// The next line, without its items.
     next: Line,
 }
 
-impl CollectionLineBuilder {
+impl CollectionExportEncoder {
     /// Starts with a key's line, which has no items yet.
     pub(crate) fn new(line: Line, kind: ValueType) -> Self {
         Self { next: Line { kind: Some(kind.name().to_owned()), ..line } }
@@ -33,7 +33,7 @@ impl CollectionLineBuilder {
 
 /// Returns all lines of a collection, with its expired fields too.
 pub(crate) fn collection_lines(line: Line, collection: &Collection) -> impl Iterator<Item = Line> {
-    let (mut lines, mut start) = (CollectionLineBuilder::new(line, collection.kind()), Some(0));
+    let (mut lines, mut start) = (CollectionExportEncoder::new(line, collection.kind()), Some(0));
     std::iter::from_fn(move || {
         let page = CollectionItemPage::from_collection(collection, start?, LogTime(0));
         start = page.next;

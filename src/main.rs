@@ -83,7 +83,7 @@ struct MainCliArgs {
     #[arg(short, long, global = true, display_order = 900, action = clap::ArgAction::Count)]
     verbose: u8,
     #[command(flatten)]
-    client: steadfast_cli::command::GlobalOptions,
+    client: steadfast_cli::command::GlobalCliOptions,
     #[command(subcommand)]
     command: TopLevelCommand,
 }
@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn main_clap_definition_is_valid() {
         MainCliArgs::command().debug_assert();
     }
 
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn misspelt_words_get_suggestions() {
+    fn misspelt_cli_words_get_suggestions() {
         for (typed, meant) in [
             (&["steadfast", "clutser", "status"][..], "cluster"),
             (&["steadfast", "cluster", "statsu"], "status"),
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn do_help_lists_the_data_commands() {
+    fn help_of_the_do_command_lists_the_data_commands() {
         let mut command = build_cli();
         let help = command.find_subcommand_mut("do").expect("there is one").render_long_help();
         let help = help.to_string();

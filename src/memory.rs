@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use steadfast_codec::limits;
-use steadfast_raft::node::NodeSettings;
+use steadfast_raft::node::NodeTuning;
 use steadfast_raft::service::pubsub::PubSubMemoryBudget;
 use tokio::sync::Semaphore;
 
@@ -30,7 +30,7 @@ const COMMANDS_BYTES_MAX: u64 = 128 << 20;
 const REPLIES_BYTES_MAX: u64 = 128 << 20;
 /// The largest request that is read whole.
 pub(crate) const REQUEST_BYTES_MAX: u64 = 8 << 20;
-/// Bytes that a permit of a [`MemoryPool`] stands for.
+/// Bytes that a permit of a [`RequestMemorySemaphore`] stands for.
 pub(crate) const PERMIT_BYTES: usize = 1 << 10;
 /// Subscriptions, and unread messages, get at most 1/N of the limit.
 const SUBSCRIPTIONS_DIVISOR: u64 = 16;
@@ -45,20 +45,20 @@ const DATA_MIN_DIVISOR: u64 = 8;
 pub(crate) struct ClientMemoryPools {
     pub(crate) limit_bytes: Option<u64>,
     /// For large bodies.
-    pub(crate) http: MemoryPool,
+    pub(crate) http: RequestMemorySemaphore,
     /// For large commands.
-    pub(crate) redis: MemoryPool,
+    pub(crate) redis: RequestMemorySemaphore,
     /// For large replies to them.
-    pub(crate) redis_replies: MemoryPool,
+    pub(crate) redis_replies: RequestMemorySemaphore,
     /// For open transactions, watched keys and blocked commands.
-    pub(crate) redis_parked: MemoryPool,
+    pub(crate) redis_parked: RequestMemorySemaphore,
     /// For the largest possible replies of writes in flight. `None`: there is no limit.
-    pub(crate) redis_in_flight: Option<MemoryPool>,
+    pub(crate) redis_in_flight: Option<RequestMemorySemaphore>,
 }
 
 /// Memory that requests wait for, before they are read.
 #[derive(Clone, Debug)]
-pub(crate) struct MemoryPool {
+pub(crate) struct RequestMemorySemaphore {
     pub(crate) bytes: usize,
     pub(crate) permits: Arc<Semaphore>,
 }
@@ -66,18 +66,18 @@ pub(crate) struct MemoryPool {
 impl ClientMemoryPools {
     pub(crate) fn new(limit_bytes: Option<u64>) -> Self {
         let share = limit_bytes.map(|limit| client_budget_bytes(limit) / REQUESTS_DIVISOR);
-        let pool = |unlimited| MemoryPool::new(share.unwrap_or(unlimited));
+        let pool = |unlimited| RequestMemorySemaphore::new(share.unwrap_or(unlimited));
         let replies = share.map_or(REPLIES_BYTES_MAX, |share| REPLIES_BYTES_MAX.min(2 * share));
         Self {
             limit_bytes,
             // Slow uploads hold their part for seconds; slow Redis clients are cut off.
             http: pool(CLIENTS_BYTES_MAX),
             redis: pool(COMMANDS_BYTES_MAX),
-            redis_replies: MemoryPool::new(replies),
+            redis_replies: RequestMemorySemaphore::new(replies),
             redis_parked: pool(CLIENTS_BYTES_MAX),
             // Hardly any reply is as large as it might be, so this is not set aside.
             redis_in_flight: limit_bytes
-                .map(|limit| MemoryPool::new(client_budget_bytes(limit.saturating_sub(BASE_BYTES)))),
+                .map(|limit| RequestMemorySemaphore::new(client_budget_bytes(limit.saturating_sub(BASE_BYTES)))),
         }
     }
 
@@ -105,7 +105,7 @@ impl ClientMemoryPools {
     }
 }
 
-impl MemoryPool {
+impl RequestMemorySemaphore {
     fn new(bytes: u64) -> Self {
         let permits = usize::try_from(bytes.max(2 * REQUEST_BYTES_MAX)).expect("a GiB at most") / PERMIT_BYTES;
         Self { bytes: permits * PERMIT_BYTES, permits: Arc::new(Semaphore::new(permits)) }
@@ -130,7 +130,7 @@ pub(crate) fn default_memory_max(limit_bytes: u64, log_bytes: u64) -> u64 {
 }
 
 /// Explains why the settings cannot keep a node within a limit, if so.
-pub(crate) fn explain_overcommit(limit_bytes: u64, settings: &NodeSettings) -> Option<String> {
+pub(crate) fn explain_overcommit(limit_bytes: u64, settings: &NodeTuning) -> Option<String> {
     let room_bytes = available_data_bytes(limit_bytes, settings.log_memory_bytes_max);
     let data_bytes = settings.memory_bytes_max.filter(|bytes| room_bytes < *bytes)?;
     let [limit, room, data] = [limit_bytes, room_bytes, data_bytes].map(|bytes| bytes >> 20);
@@ -178,7 +178,7 @@ mod tests {
     fn settings_exceeding_the_memory_limit_are_reported() {
         let (limit, log) = (1 << 30, 128 << 20);
         let with =
-            |data| NodeSettings { memory_bytes_max: Some(data), log_memory_bytes_max: log, ..NodeSettings::default() };
+            |data| NodeTuning { memory_bytes_max: Some(data), log_memory_bytes_max: log, ..NodeTuning::default() };
         assert_eq!(explain_overcommit(limit, &with(default_memory_max(limit, log))), None);
         let warning = explain_overcommit(limit, &with(900 << 20)).expect("too much");
         assert!(warning.contains("1024MiB has room for 272MiB of data, but memory_max is 900MiB"));

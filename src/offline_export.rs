@@ -12,12 +12,12 @@ use steadfast_cli::api::key::to_key64;
 use steadfast_cli::command::CliError;
 use steadfast_cli::command::export::ExportCliArgs;
 use steadfast_cli::output::CliOutput;
-use steadfast_cli::output::offline_export::{MissingShard, OfflineExportSummary, OfflineShardSummary};
+use steadfast_cli::output::offline_export::{OfflineExportSummary, OfflineShardSummary, UnexportedShard};
 use steadfast_codec::types::{LogTime, ShardId};
 use steadfast_raft::node::NodeStartError;
 use steadfast_raft::node::directory::stopped::{OfflineDataDirectory, most_advanced_replicas};
 use steadfast_raft::sys::clock::{Clock, SystemClock};
-use steadfast_state::machine::{ShardStateMachine, StoredKey};
+use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
 
 use crate::items;
 
@@ -90,7 +90,7 @@ fn write_export(
             damaged: read.damaged,
         });
     }
-    let missing = map.into_iter().map(|(shard, replicas)| MissingShard {
+    let missing = map.into_iter().map(|(shard, replicas)| UnexportedShard {
         shard: shard.0,
         nodes: replicas.iter().map(|replica| replica.node().0).collect(),
     });
@@ -118,7 +118,7 @@ fn write_shard_keys(state: &ShardStateMachine, prefix: &[u8], out: &mut impl Wri
 }
 
 /// Returns a key's line without its items, with its TTL as of the last write to the state.
-fn key_line(key: &[u8], stored: &StoredKey, now: LogTime) -> Line {
+fn key_line(key: &[u8], stored: &StoredKeyValue, now: LogTime) -> Line {
     let expires_at_ms = stored.deadline().map(|deadline| deadline.0);
     let ttl_ms = expires_at_ms.map(|at_ms| at_ms.saturating_sub(now.0));
     let line = stored.as_string().map(|plain| Line::of(key, plain.value_bytes()));

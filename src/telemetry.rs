@@ -164,24 +164,24 @@ fn write_loop(lines: &Receiver<QueuedLogLine>, mut output: impl Write, state: &L
 }
 
 #[derive(Debug)]
-struct LogEventBuffer<'a> {
+struct TracingEventBuffer<'a> {
     log_writer: &'a AsyncLogWriter,
     is_error: bool,
 }
 
 impl<'a> MakeWriter<'a> for AsyncLogWriter {
-    type Writer = LogEventBuffer<'a>;
+    type Writer = TracingEventBuffer<'a>;
 
-    fn make_writer(&'a self) -> LogEventBuffer<'a> {
-        LogEventBuffer { log_writer: self, is_error: false }
+    fn make_writer(&'a self) -> TracingEventBuffer<'a> {
+        TracingEventBuffer { log_writer: self, is_error: false }
     }
 
-    fn make_writer_for(&'a self, event: &Metadata<'_>) -> LogEventBuffer<'a> {
-        LogEventBuffer { log_writer: self, is_error: *event.level() == Level::ERROR }
+    fn make_writer_for(&'a self, event: &Metadata<'_>) -> TracingEventBuffer<'a> {
+        TracingEventBuffer { log_writer: self, is_error: *event.level() == Level::ERROR }
     }
 }
 
-impl Write for LogEventBuffer<'_> {
+impl Write for TracingEventBuffer<'_> {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
         self.log_writer.enqueue(text);
         if self.is_error {
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_log_level_silences_nothing() {
+    fn invalid_log_level_does_not_silence_logging() {
         for (typed, expected) in [
             ("", "info"),
             ("debug", "debug"),
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn unwritable_lines_are_counted_and_logging_continues() {
+    fn unwritable_log_lines_are_counted_and_logging_continues() {
         let output = MockStderr::default();
         let log_writer = AsyncLogWriter::start(output.clone());
         log_writer.enqueue(b"one\n");
@@ -273,19 +273,19 @@ mod tests {
         log_writer.enqueue(b"three\n");
         wait_until_written(&log_writer);
         output.is_full.store(false, Ordering::Relaxed);
-        let mut error = LogEventBuffer { log_writer: &log_writer, is_error: true };
+        let mut error = TracingEventBuffer { log_writer: &log_writer, is_error: true };
         error.write_all(b"four\n").expect("it takes all");
         let missing = "(2 log lines were dropped: they could not be written)";
         assert_eq!(output.text(), format!("one\n{missing}\nfour\n"));
     }
 
     #[test]
-    fn stalled_log_reader_blocks_nobody() {
+    fn stalled_reader_of_log_output_does_not_block_logging() {
         let output = MockStderr::default();
         let log_writer = AsyncLogWriter::start(output.clone());
         let still = output.reader.lock().expect("nobody panics");
         for _ in 0..2 * LINES_MAX {
-            LogEventBuffer { log_writer: &log_writer, is_error: true }.write_all(b"x\n").expect("it takes all");
+            TracingEventBuffer { log_writer: &log_writer, is_error: true }.write_all(b"x\n").expect("it takes all");
         }
         drop(still);
         wait_until_written(&log_writer);

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use clap::CommandFactory;
-use steadfast_cli::command::tool::{DESCRIBE_ARG, ToolCommandDescription, ToolNotFoundError, find_tool_executable};
+use steadfast_cli::command::tool::{CommandCompletionSpec, DESCRIBE_ARG, ToolNotFoundError, find_tool_executable};
 use steadfast_cli::exit::Exit;
 
 #[derive(Debug)]
@@ -55,7 +55,7 @@ impl ExternalTool {
     /// Returns the command for shell completion, as described by the tool itself if it is installed.
     pub(crate) fn completion_command(&self) -> clap::Command {
         let told = find_tool_executable(self.program).ok().and_then(|program| query_description(&program));
-        told.map_or_else(|| self.help_command(), ToolCommandDescription::into_command)
+        told.map_or_else(|| self.help_command(), CommandCompletionSpec::into_command)
     }
 
     pub(crate) fn exec(&self, words: &[OsString]) -> ExitCode {
@@ -71,7 +71,7 @@ impl ExternalTool {
     }
 }
 
-fn query_description(program: &Path) -> Option<ToolCommandDescription> {
+fn query_description(program: &Path) -> Option<CommandCompletionSpec> {
     let told = Command::new(program).arg(DESCRIBE_ARG).output().ok()?;
     serde_json::from_slice(&told.stdout).ok()
 }
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn tool_gets_every_argument_but_its_name() {
+    fn external_tool_gets_every_cli_argument_but_its_own_name() {
         assert_tool_args("steadfast jepsen", Some(""));
         assert_tool_args("steadfast jepsen run -q --seed 1", Some("run -q --seed 1"));
         assert_tool_args("steadfast -o json --endpoint=a jepsen check -- -d", Some("-o json --endpoint=a check -- -d"));
@@ -111,8 +111,8 @@ mod tests {
     #[test]
     fn shells_complete_external_tools_like_builtin_commands() {
         let own = steadfast_jepsen::command::JepsenCommand::augment_subcommands(TOOLS[0].help_command());
-        let told = serde_json::to_string(&ToolCommandDescription::from_command(own.clone())).expect("it becomes JSON");
-        let told: ToolCommandDescription = serde_json::from_str(&told).expect("it was just written");
+        let told = serde_json::to_string(&CommandCompletionSpec::from_command(own.clone())).expect("it becomes JSON");
+        let told: CommandCompletionSpec = serde_json::from_str(&told).expect("it was just written");
         for shell in Shell::value_variants() {
             let script = |tool: clap::Command| {
                 let (mut script, mut whole) = (Vec::new(), crate::MainCliArgs::command().subcommand(tool));

@@ -18,14 +18,14 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 use tower_service::Service;
 
-type SharedMap = Arc<Mutex<HashMap<String, Bytes>>>;
+type BareServerKeyMap = Arc<Mutex<HashMap<String, Bytes>>>;
 
-fn get_key(State(store): State<SharedMap>, Path(key): Path<String>) -> Ready<Result<Bytes, StatusCode>> {
+fn get_key(State(store): State<BareServerKeyMap>, Path(key): Path<String>) -> Ready<Result<Bytes, StatusCode>> {
     let store = store.lock().unwrap_or_else(PoisonError::into_inner);
     ready(store.get(&key).cloned().ok_or(StatusCode::NOT_FOUND))
 }
 
-fn put_key(State(store): State<SharedMap>, Path(key): Path<String>, value: Bytes) -> Ready<StatusCode> {
+fn put_key(State(store): State<BareServerKeyMap>, Path(key): Path<String>, value: Bytes) -> Ready<StatusCode> {
     store.lock().unwrap_or_else(PoisonError::into_inner).insert(key, value);
     ready(StatusCode::CREATED)
 }
@@ -35,7 +35,7 @@ async fn serve(address: String) -> std::io::Result<()> {
     let router = Router::new()
         .route("/v1/kv/{key}", get(get_key).put(put_key))
         .route("/livez", get(|| ready("ok")))
-        .with_state(SharedMap::default());
+        .with_state(BareServerKeyMap::default());
     loop {
         let (stream, _) = listener.accept().await?;
         stream.set_nodelay(true)?;

@@ -8,14 +8,14 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use steadfast_cli::client::ENDPOINTS_DEFAULT;
-use steadfast_cli::command::GlobalOptions;
+use steadfast_cli::command::GlobalCliOptions;
 
 use crate::error::BenchError;
-use crate::load::{KeyDistribution, LoadLimit, LoadSpec};
+use crate::load::{KeyDistribution, LoadSpec, LoadStopCondition};
 use crate::report::{LoadReport, format_progress_line, page};
-use crate::target::{LoadTarget, RoutingMode, load_tls_config};
+use crate::target::{LoadRoutingMode, LoadTarget, load_tls_config};
 use crate::units::{self, format_with_commas};
-use crate::wire::{LoadProtocol, RequestOptions};
+use crate::wire::{LoadProtocol, LoadRequestOptions};
 
 pub(crate) const HELP: &str = "\
 Measures a cluster's throughput and latency under load.
@@ -53,8 +53,8 @@ pub(crate) struct LoadFlags {
     pub(crate) protocol: LoadProtocol,
 
     /// How requests are routed
-    #[arg(long, value_enum, default_value_t = RoutingMode::Any)]
-    route: RoutingMode,
+    #[arg(long, value_enum, default_value_t = LoadRoutingMode::Any)]
+    route: LoadRoutingMode,
 
     /// Number of clients
     #[arg(short, long, value_name = "COUNT", default_value = "64", value_parser = units::parse_count_up_to::<CONNECTIONS_MAX>)]
@@ -118,7 +118,7 @@ pub(crate) struct LoadFlags {
 }
 
 impl LoadFlags {
-    pub(crate) fn run(&self, globals: &GlobalOptions, stop: &AtomicBool) -> Result<LoadReport, BenchError> {
+    pub(crate) fn run(&self, globals: &GlobalCliOptions, stop: &AtomicBool) -> Result<LoadReport, BenchError> {
         self.validate()?;
         let mut load = self.to_load(globals)?;
         let page = match self.report.as_deref() {
@@ -128,8 +128,8 @@ impl LoadFlags {
         let defaults: &[&str] = match (self.protocol, self.route) {
             (LoadProtocol::Http, _) => &ENDPOINTS_DEFAULT,
             (LoadProtocol::Etcd, _) => &["127.0.0.1:2379"],
-            (LoadProtocol::Redis, RoutingMode::Any) => &["127.0.0.1:7501", "127.0.0.1:7502", "127.0.0.1:7503"],
-            (LoadProtocol::Redis, RoutingMode::Leader) => &["127.0.0.1:7601", "127.0.0.1:7602", "127.0.0.1:7603"],
+            (LoadProtocol::Redis, LoadRoutingMode::Any) => &["127.0.0.1:7501", "127.0.0.1:7502", "127.0.0.1:7503"],
+            (LoadProtocol::Redis, LoadRoutingMode::Leader) => &["127.0.0.1:7601", "127.0.0.1:7602", "127.0.0.1:7603"],
         };
         let (ca, cert) = (globals.ca.as_deref(), globals.cert.as_deref());
         let wants_tls = ca.or(cert).is_some()
@@ -179,10 +179,10 @@ impl LoadFlags {
         Ok(())
     }
 
-    fn to_load(&self, globals: &GlobalOptions) -> Result<LoadSpec, BenchError> {
+    fn to_load(&self, globals: &GlobalCliOptions) -> Result<LoadSpec, BenchError> {
         let token = globals.token_file.as_deref().map(read_token_file).transpose()?;
         Ok(LoadSpec {
-            options: RequestOptions {
+            options: LoadRequestOptions {
                 protocol: self.protocol,
                 value_bytes: self.value_size,
                 ttl: self.ttl,
@@ -201,7 +201,7 @@ impl LoadFlags {
             read_ratio: self.reads,
             rate: self.rate,
             warm_up: self.warm_up,
-            limit: self.requests.map_or(LoadLimit::Time(self.time), LoadLimit::Requests),
+            limit: self.requests.map_or(LoadStopCondition::Time(self.time), LoadStopCondition::Requests),
             allow_misses: false,
         })
     }
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_flags_are_rejected_before_any_request() {
+    fn bench_bad_flags_are_rejected_before_any_request() {
         for (words, says) in [
             (&["--reads", "1.5"][..], "from 0 to 1"),
             (&["--reads", "NaN"], "from 0 to 1"),
@@ -286,7 +286,7 @@ mod tests {
         let args = BenchCliArgs::parse_argv(words.split(' ')).expect("good words");
         let load = args.load.to_load(&args.globals).expect("a load");
         assert_eq!(load.distribution, KeyDistribution::Zipf(5_000, 0.99));
-        assert_eq!((load.limit, load.pipeline_depth), (LoadLimit::Requests(1_000), 4));
+        assert_eq!((load.limit, load.pipeline_depth), (LoadStopCondition::Requests(1_000), 4));
         assert_eq!((load.rate, load.options.ttl), (Some(2_500.0), Some(Duration::from_secs(60))));
     }
 }

@@ -9,9 +9,9 @@ use serde::Serialize;
 use crate::clock;
 use crate::compare::request_options;
 use crate::error::BenchError;
-use crate::load::{KeyDistribution, LoadLimit, LoadResult, LoadSpec};
-use crate::servers::{ServerGroup, ServerKind, ServerSpec, ServerWorkspace, start_server_group};
-use crate::target::RoutingMode;
+use crate::load::{KeyDistribution, LoadResult, LoadSpec, LoadStopCondition};
+use crate::servers::{BenchScratchSpace, BenchServerFleet, BenchServerSpec, BenchedSystemKind, start_server_group};
+use crate::target::LoadRoutingMode;
 use crate::units::{self, format_three_digits, format_with_commas};
 use crate::wire::LoadProtocol;
 
@@ -34,7 +34,7 @@ const WARM_UP: Duration = Duration::from_millis(500);
 
 /// The flags of `steadfast bench grow`.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct GrowFlags {
+pub(crate) struct BenchGrowFlags {
     /// Final number of keys
     #[arg(long, value_name = "COUNT", default_value = "10,000,000", value_parser = crate::keys::parse_count)]
     keys: u64,
@@ -57,7 +57,7 @@ pub(crate) struct GrowFlags {
 
     /// Cluster settings, such as steadfast:shards=1
     #[arg(long, value_name = "SERVERS", default_value = "steadfast")]
-    with: ServerSpec,
+    with: BenchServerSpec,
 
     /// Parent of the temporary directory; must be on a disk
     #[arg(long, value_name = "DIR", default_value = "/var/tmp")]
@@ -66,17 +66,17 @@ pub(crate) struct GrowFlags {
 
 /// How a cluster grew.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct GrowthReport {
+pub(crate) struct DatasetGrowthReport {
     pub(crate) version: &'static str,
     pub(crate) value_bytes: usize,
-    pub(crate) steps: Vec<GrowthStep>,
+    pub(crate) steps: Vec<DatasetGrowthStep>,
     /// From the start of a node that has everything until it was ready.
     pub(crate) restart_s: f64,
 }
 
 /// What was seen after a step.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) struct GrowthStep {
+pub(crate) struct DatasetGrowthStep {
     pub(crate) keys: u64,
     /// Keys a second, while they were written for the first time.
     pub(crate) filled_per_second: f64,
@@ -93,14 +93,14 @@ pub(crate) struct GrowthStep {
     pub(crate) failed: u64,
 }
 
-impl GrowFlags {
+impl BenchGrowFlags {
     /// Fills a cluster, reporting progress through the callback.
-    pub(crate) fn run(&self, stop: &AtomicBool, mut say: impl FnMut(&str)) -> Result<GrowthReport, BenchError> {
-        if self.with.kind != ServerKind::Steadfast {
+    pub(crate) fn run(&self, stop: &AtomicBool, mut say: impl FnMut(&str)) -> Result<DatasetGrowthReport, BenchError> {
+        if self.with.kind != BenchedSystemKind::Steadfast {
             let what = "this benchmark supports only steadfast";
             return Err(BenchError::usage(what, "use `steadfast bench compare` for other servers"));
         }
-        let site = ServerWorkspace::new(&self.dir, stop)?;
+        let site = BenchScratchSpace::new(&self.dir, stop)?;
         say(&format!("starting {}", self.with.name));
         let mut fleet = start_server_group(&self.with, &site)?;
         let empty = fleet.resource_usage()?.memory_bytes as f64;
@@ -119,18 +119,18 @@ impl GrowFlags {
         }
         say("restarting a node");
         let restart_s = clock::to_seconds(fleet.restart_one_server(&site)?);
-        Ok(GrowthReport { version: env!("CARGO_PKG_VERSION"), value_bytes: self.value_size, steps, restart_s })
+        Ok(DatasetGrowthReport { version: env!("CARGO_PKG_VERSION"), value_bytes: self.value_size, steps, restart_s })
     }
 
     fn fill_and_measure(
         &self,
-        fleet: &ServerGroup,
-        site: &ServerWorkspace<'_>,
+        fleet: &BenchServerFleet,
+        site: &BenchScratchSpace<'_>,
         new: std::ops::Range<u64>,
         empty: f64,
-    ) -> Result<GrowthStep, BenchError> {
+    ) -> Result<DatasetGrowthStep, BenchError> {
         let options = request_options(self.value_size);
-        let (target, options) = fleet.target_for(&[LoadProtocol::Http], RoutingMode::Leader, &options)?;
+        let (target, options) = fleet.target_for(&[LoadProtocol::Http], LoadRoutingMode::Leader, &options)?;
         let writes = LoadSpec {
             options,
             connections: CONNECTIONS,
@@ -140,13 +140,13 @@ impl GrowFlags {
             read_ratio: 0.0,
             rate: None,
             warm_up: WARM_UP,
-            limit: LoadLimit::Time(self.time),
+            limit: LoadStopCondition::Time(self.time),
             allow_misses: false,
         };
         let before = fleet.resource_usage()?;
         let (count, keys) = ((new.end - new.start) as f64, new.end);
         let protocol = if self.pipelined { LoadProtocol::Redis } else { LoadProtocol::Http };
-        let (filled_at, options) = fleet.target_for(&[protocol], RoutingMode::Leader, &writes.options)?;
+        let (filled_at, options) = fleet.target_for(&[protocol], LoadRoutingMode::Leader, &writes.options)?;
         let filled = LoadSpec { options, ..writes.clone() }.prefill(new, &filled_at, site.stop)?;
         site.check_interrupted()?;
         let used = fleet.resource_usage()?.since(before);
@@ -160,7 +160,7 @@ impl GrowFlags {
         let half = run(&LoadSpec { rate: Some((written.throughput() / 2.0).max(1.0)), ..writes.clone() })?;
         let us = |quantile| half.tally.writes.value_at_quantile(quantile) as f64 / 1e3;
         let (nodes, memory) = (fleet.server_count() as f64, used.memory_bytes as f64);
-        Ok(GrowthStep {
+        Ok(DatasetGrowthStep {
             keys,
             filled_per_second: filled.throughput(),
             written_per_key: used.disk_written_bytes as f64 / nodes / count,
@@ -175,7 +175,7 @@ impl GrowFlags {
     }
 }
 
-impl GrowthReport {
+impl DatasetGrowthReport {
     pub(crate) fn failed_count(&self) -> u64 {
         self.steps.iter().map(|step| step.failed).sum()
     }

@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_have_ten_digits_and_the_slots_of_redis() {
+    fn bench_keys_have_ten_digits_and_hash_to_redis_slots() {
         assert_eq!(digits_to_string(key_digits(0)), "0000000000");
         assert_eq!(digits_to_string(key_digits(1_234_567_890)), "1234567890");
         assert_eq!(key_slot(&key_digits(7)), slot::of(b"bench:0000000007"));
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn sequential_keys_are_drawn_once_across_leaders() {
+    fn bench_draws_each_sequential_key_once_grouped_by_leader() {
         let leaders = SlotLeaders::new();
         (0..slot::COUNT).for_each(|slot| leaders.set_leader(slot..=slot, usize::from(slot % 3)));
         let (mut random, mut seen) = (SmallRng::seed_from_u64(1), Vec::new());

@@ -24,7 +24,7 @@ use clap::{ArgMatches, Args as _, CommandFactory, FromArgMatches, Parser, Subcom
 use serde::Serialize;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
-use steadfast_cli::command::{GlobalOptions, tool};
+use steadfast_cli::command::{GlobalCliOptions, tool};
 use steadfast_cli::exit::Exit;
 use steadfast_cli::launch::ScratchDir;
 use steadfast_cli::output::style::OutputFormat;
@@ -65,7 +65,7 @@ struct BenchCliArgs {
     load: flags::LoadFlags,
 
     #[command(flatten)]
-    globals: GlobalOptions,
+    globals: GlobalCliOptions,
 
     #[command(subcommand)]
     command: Option<BenchCommand>,
@@ -75,10 +75,10 @@ struct BenchCliArgs {
 enum BenchCommand {
     /// Benchmark servers side by side on this machine
     #[command(long_about = compare::HELP, after_long_help = compare::long_help())]
-    Compare(Box<compare::CompareFlags>),
+    Compare(Box<compare::BenchCompareFlags>),
     /// Benchmark a cluster as its data grows
     #[command(long_about = grow::HELP)]
-    Grow(Box<grow::GrowFlags>),
+    Grow(Box<grow::BenchGrowFlags>),
     /// Run a program that exits with its parent
     #[command(hide = true)]
     Hold {

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn usage_is_read_from_the_os() {
+    fn process_cpu_and_memory_usage_is_read_from_the_os() {
         let own = i32::try_from(std::process::id()).expect("a pid");
         let usage = ProcessUsage::for_pids(&[own, own]).expect("it is there");
         assert!(0 < usage.memory_bytes && usage.since(usage).cpu_s == 0.0);

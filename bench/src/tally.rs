@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use hdrhistogram::Histogram;
 
 use crate::clock::{Nanos, SECOND};
-use crate::wire::RequestFailure;
+use crate::wire::LoadRequestFailure;
 
 /// Latency bounds: a resolution of 100 ns, and at most an hour.
 const LATENCY_MIN: Nanos = 100;
@@ -15,13 +15,13 @@ const FAILURE_KINDS_MAX: usize = 20;
 const OTHER_FAILURE_KIND: &str = "other";
 
 #[derive(Clone, Debug)]
-pub(crate) struct RequestStats {
+pub(crate) struct LoadTally {
     /// Latencies of successful reads, and of writes.
     pub(crate) reads: Histogram<u64>,
     pub(crate) writes: Histogram<u64>,
     /// Reads that found no key, where that is allowed.
     pub(crate) misses: u64,
-    pub(crate) failures: BTreeMap<String, FailureCount>,
+    pub(crate) failures: BTreeMap<String, FailureCountWithExample>,
     /// Correct responses before the measurement began.
     pub(crate) warm_up_count: u64,
     /// When the last measured response arrived.
@@ -29,13 +29,13 @@ pub(crate) struct RequestStats {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct FailureCount {
+pub(crate) struct FailureCountWithExample {
     pub(crate) count: u64,
     /// The first failure's message.
     pub(crate) example: String,
 }
 
-impl RequestStats {
+impl LoadTally {
     pub(crate) fn new() -> Self {
         Self {
             reads: new_latency_histogram(),
@@ -53,7 +53,7 @@ impl RequestStats {
         self.last_response = now;
     }
 
-    pub(crate) fn record_failures(&mut self, wrong: &RequestFailure, count: u64) {
+    pub(crate) fn record_failures(&mut self, wrong: &LoadRequestFailure, count: u64) {
         if count == 0 {
             return;
         }
@@ -75,7 +75,7 @@ impl RequestStats {
         self.warm_up_count += other.warm_up_count;
         self.last_response = self.last_response.max(other.last_response);
         for (kind, failure) in &other.failures {
-            self.record_failures(&RequestFailure::new(kind, &failure.example), failure.count);
+            self.record_failures(&LoadRequestFailure::new(kind, &failure.example), failure.count);
         }
     }
 
@@ -111,8 +111,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn latencies_keep_three_digits_and_merge() {
-        let (mut one, mut sum) = (RequestStats::new(), RequestStats::new());
+    fn latency_histograms_keep_three_significant_digits_and_merge() {
+        let (mut one, mut sum) = (LoadTally::new(), LoadTally::new());
         (1..=1_000).for_each(|us| one.record_success(us % 2 == 0, us * 1_000, us));
         sum.merge(&one);
         sum.merge(&one);
@@ -128,15 +128,15 @@ mod tests {
     }
 
     #[test]
-    fn failures_are_counted_by_kind_and_kinds_are_bounded() {
-        let mut tally = RequestStats::new();
-        tally.record_failures(&RequestFailure::new("none", ""), 0);
+    fn bench_tally_counts_failures_by_a_bounded_number_of_kinds() {
+        let mut tally = LoadTally::new();
+        tally.record_failures(&LoadRequestFailure::new("none", ""), 0);
         for kind in 0..100 {
-            tally.record_failures(&RequestFailure::new(kind.to_string(), "first"), 1);
-            tally.record_failures(&RequestFailure::new(kind.to_string(), "second"), 2);
+            tally.record_failures(&LoadRequestFailure::new(kind.to_string(), "first"), 1);
+            tally.record_failures(&LoadRequestFailure::new(kind.to_string(), "second"), 2);
         }
         assert_eq!(tally.failure_count(), 300);
         assert_eq!(tally.failures.len(), FAILURE_KINDS_MAX + 1);
-        assert_eq!(tally.failures["0"], FailureCount { count: 3, example: "first".to_owned() });
+        assert_eq!(tally.failures["0"], FailureCountWithExample { count: 3, example: "first".to_owned() });
     }
 }

@@ -20,7 +20,10 @@ use crate::keys::{self, SlotLeaders};
 use crate::units;
 use crate::wire::http::{self, WRONG_VALUE_KIND};
 use crate::wire::redis::{self, BorrowedRedisReply};
-use crate::wire::{ExpectedResponse, LoadProtocol, MalformedResponse, RequestCodec, RequestOptions, ResponseVerdict};
+use crate::wire::{
+    ExpectedLoadResponseKind, LoadProtocol, LoadRequestCodec, LoadRequestOptions, LoadResponseVerdict,
+    MalformedResponse,
+};
 
 const SETUP_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_BUFFER_BYTES: usize = 64 << 10;
@@ -28,7 +31,7 @@ const READ_BUFFER_BYTES: usize = 64 << 10;
 /// Where requests go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum RoutingMode {
+pub(crate) enum LoadRoutingMode {
     /// Each client sends all requests to one server; clients are spread over the servers
     Any,
     /// Each request goes to its key's leader, as with a cluster-aware client
@@ -161,19 +164,19 @@ impl ServerEndpoint {
     }
 
     /// Reads a key, to check that the server speaks the protocol and accepts this client.
-    fn probe(&self, shape: &RequestOptions, route: RoutingMode) -> Result<(), String> {
-        let wire = RequestCodec::new(shape, &self.name);
+    fn probe(&self, shape: &LoadRequestOptions, route: LoadRoutingMode) -> Result<(), String> {
+        let wire = LoadRequestCodec::new(shape, &self.name);
         let mut request = wire.greeting.clone();
         let key = keys::key_digits(0);
         wire.encode_request(&mut request, &key, false);
-        let mut expected = vec![ExpectedResponse::Read(key)];
+        let mut expected = vec![ExpectedLoadResponseKind::Read(key)];
         if !wire.greeting.is_empty() {
-            expected.push(ExpectedResponse::Greeting);
+            expected.push(ExpectedLoadResponseKind::Greeting);
         }
         let verdict = self.round_trip(&request, |mut bytes| {
             for (left, asked) in expected.iter().enumerate().rev() {
                 let Some(response) = wire.check_response(bytes, *asked)? else { return Ok(None) };
-                let is_refused = matches!(&response.verdict, ResponseVerdict::Failed(_));
+                let is_refused = matches!(&response.verdict, LoadResponseVerdict::Failed(_));
                 if left == 0 || is_refused {
                     return Ok(Some(response.verdict));
                 }
@@ -182,12 +185,12 @@ impl ServerEndpoint {
             Ok(None)
         })?;
         match verdict {
-            ResponseVerdict::Correct | ResponseVerdict::Miss => Ok(()),
+            LoadResponseVerdict::Correct | LoadResponseVerdict::Miss => Ok(()),
             // What an earlier load has left there may be of another size.
-            ResponseVerdict::Failed(wrong) if wrong.kind == WRONG_VALUE_KIND => Ok(()),
+            LoadResponseVerdict::Failed(wrong) if wrong.kind == WRONG_VALUE_KIND => Ok(()),
             // Another one leads the key, and will be asked for it.
-            ResponseVerdict::Failed(wrong) if wrong.kind == "MOVED" && route == RoutingMode::Leader => Ok(()),
-            ResponseVerdict::Failed(wrong) => Err(format!("{}: {}", wrong.kind, wrong.example)),
+            LoadResponseVerdict::Failed(wrong) if wrong.kind == "MOVED" && route == LoadRoutingMode::Leader => Ok(()),
+            LoadResponseVerdict::Failed(wrong) => Err(format!("{}: {}", wrong.kind, wrong.example)),
         }
     }
 }
@@ -198,8 +201,8 @@ impl LoadTarget {
         typed: &[String],
         defaults: &[&str],
         tls: Option<&Arc<ClientConfig>>,
-        route: RoutingMode,
-        shape: &RequestOptions,
+        route: LoadRoutingMode,
+        shape: &LoadRequestOptions,
     ) -> Result<Self, BenchError> {
         let mut endpoints = Vec::new();
         let mut why = String::new();
@@ -223,10 +226,10 @@ impl LoadTarget {
     /// Fetches the leaders if `route` needs them.
     pub(crate) fn with_routing(
         endpoints: Vec<ServerEndpoint>,
-        route: RoutingMode,
-        shape: &RequestOptions,
+        route: LoadRoutingMode,
+        shape: &LoadRequestOptions,
     ) -> Result<Self, BenchError> {
-        if route == RoutingMode::Any {
+        if route == LoadRoutingMode::Any {
             return Ok(Self { endpoints, leaders: None });
         }
         let led = fetch_leaders(&endpoints, shape).map_err(|why| {
@@ -244,14 +247,14 @@ impl LoadTarget {
     }
 
     /// Refreshes the leaders, if routing. Unknown ones are kept until the next refresh.
-    pub(crate) fn refresh_leaders(&self, shape: &RequestOptions) {
+    pub(crate) fn refresh_leaders(&self, shape: &LoadRequestOptions) {
         if self.leaders.is_some() {
             self.update_leaders(fetch_leaders(&self.endpoints, shape).unwrap_or_default());
         }
     }
 
     /// Ignores leaders that are not among the endpoints.
-    fn update_leaders(&self, led: LeaderRanges) {
+    fn update_leaders(&self, led: SlotRangeLeaders) {
         let Some(leaders) = &self.leaders else { return };
         for (slots, name) in led {
             if let Some(server) = self.endpoints.iter().position(|it| it.name == name) {
@@ -277,9 +280,9 @@ fn unresponsive_error(who: &str, why: &str) -> BenchError {
 }
 
 /// Slots, and the name of the server that leads them.
-type LeaderRanges = Vec<(RangeInclusive<u16>, String)>;
+type SlotRangeLeaders = Vec<(RangeInclusive<u16>, String)>;
 
-fn fetch_leaders(endpoints: &[ServerEndpoint], shape: &RequestOptions) -> Result<LeaderRanges, String> {
+fn fetch_leaders(endpoints: &[ServerEndpoint], shape: &LoadRequestOptions) -> Result<SlotRangeLeaders, String> {
     let token = shape.token.as_deref();
     match shape.protocol {
         LoadProtocol::Http => fetch_steadfast_leaders(endpoints, token),
@@ -289,7 +292,7 @@ fn fetch_leaders(endpoints: &[ServerEndpoint], shape: &RequestOptions) -> Result
 }
 
 /// A node without a replica of a shard does not know its leader, so others are asked, too.
-fn fetch_steadfast_leaders(endpoints: &[ServerEndpoint], token: Option<&str>) -> Result<LeaderRanges, String> {
+fn fetch_steadfast_leaders(endpoints: &[ServerEndpoint], token: Option<&str>) -> Result<SlotRangeLeaders, String> {
     let mut routings: Vec<Routing> = Vec::new();
     let mut why = "no server was contacted".to_owned();
     for endpoint in endpoints {
@@ -330,7 +333,7 @@ fn fetch_etcd_leader(endpoints: &[ServerEndpoint], token: Option<&str>) -> Resul
     Err(why)
 }
 
-fn fetch_redis_leaders(endpoints: &[ServerEndpoint], token: Option<&str>) -> Result<LeaderRanges, String> {
+fn fetch_redis_leaders(endpoints: &[ServerEndpoint], token: Option<&str>) -> Result<SlotRangeLeaders, String> {
     let mut request = token.map(|it| redis::encode_command(&[b"AUTH", it.as_bytes()])).unwrap_or_default();
     request.extend_from_slice(&redis::encode_command(&[b"CLUSTER", b"SLOTS"]));
     let mut why = "no server was contacted".to_owned();
@@ -351,7 +354,7 @@ fn fetch_redis_leaders(endpoints: &[ServerEndpoint], token: Option<&str>) -> Res
     Err(why)
 }
 
-fn parse_cluster_slots(reply: &BorrowedRedisReply<'_>, asked: &ServerEndpoint) -> Result<LeaderRanges, String> {
+fn parse_cluster_slots(reply: &BorrowedRedisReply<'_>, asked: &ServerEndpoint) -> Result<SlotRangeLeaders, String> {
     let BorrowedRedisReply::Array(ranges) = reply else {
         let BorrowedRedisReply::Error(text) = reply else { return Err("no list of slots".to_owned()) };
         return Err(String::from_utf8_lossy(text).into_owned());
@@ -374,7 +377,7 @@ fn parse_cluster_slots(reply: &BorrowedRedisReply<'_>, asked: &ServerEndpoint) -
         let host = host.map_or_else(|| asked.address.ip().to_string(), |host| host.into_owned());
         Some((slots, format!("{host}:{port}")))
     };
-    let led: Option<LeaderRanges> = ranges.iter().map(read).collect();
+    let led: Option<SlotRangeLeaders> = ranges.iter().map(read).collect();
     led.filter(|led| !led.is_empty()).ok_or_else(|| "no slot has a leader".to_owned())
 }
 
@@ -393,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn leaders_are_read_from_cluster_slots() {
+    fn bench_parses_slot_leaders_from_a_cluster_slots_reply() {
         let asked = ServerEndpoint::parse("127.0.0.1:7601", None).expect("good");
         let answer =
             b"*2\r\n*4\r\n:0\r\n:99\r\n*3\r\n$9\r\n127.0.0.2\r\n:7602\r\n$1\r\na\r\n*3\r\n$1\r\nb\r\n:1\r\n$1\r\nb\r\n\

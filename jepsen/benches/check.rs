@@ -8,8 +8,8 @@ use std::time::Instant;
 
 use steadfast_jepsen::checker::{CheckerFinding, CheckerSettings, CheckerVerdict, check_history};
 use steadfast_jepsen::history::{
-    EventPairer, EventPayload, HistoryEvent, HistoryEventType, HistoryProcess, HistoryValue, ObservedTerm,
-    OperationFunction, OperationHistory,
+    HistoryEvent, HistoryEventPayload, HistoryEventType, HistoryProcess, HistoryValue, InvokeCompletionPairer,
+    JepsenOpFunction, ObservedTerm, OperationHistory,
 };
 
 const OPERATIONS: u64 = 1_000_000;
@@ -22,8 +22,8 @@ fn make_event(
     index: u64,
     process: u64,
     kind: HistoryEventType,
-    (function, key): (OperationFunction, u64),
-    answer: EventPayload,
+    (function, key): (JepsenOpFunction, u64),
+    answer: HistoryEventPayload,
 ) -> HistoryEvent {
     let (time_ns, process, key) = (index * 1_000, HistoryProcess::Client(process), Some(format!("k{key}")));
     let (error, fault, replicas) = (None, None, None);
@@ -32,7 +32,7 @@ fn make_event(
 
 /// Simulates `count` operations: clients invoke in turn, and the oldest pending operation completes.
 fn simulate_history(count: u64, claims: bool) -> OperationHistory {
-    let mut pairing = EventPairer::default();
+    let mut pairing = InvokeCompletionPairer::default();
     let mut state: Vec<ValueAndVersion> = vec![None; usize::try_from(KEYS).expect("a few")];
     let mut processes: Vec<u64> = (0..CLIENTS).collect();
     let (mut index, mut applied, mut fresh, mut random) = (0, 0, CLIENTS, 1_u64);
@@ -41,9 +41,9 @@ fn simulate_history(count: u64, claims: bool) -> OperationHistory {
         for process in &mut processes {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             let (key, writes) = ((random >> 33) % KEYS, (random >> 20).is_multiple_of(2));
-            let function = if writes { OperationFunction::Write } else { OperationFunction::Read };
+            let function = if writes { JepsenOpFunction::Write } else { JepsenOpFunction::Read };
             let value = if writes { HistoryValue::One(index) } else { HistoryValue::Null };
-            let asked = EventPayload { value, ..EventPayload::default() };
+            let asked = HistoryEventPayload { value, ..HistoryEventPayload::default() };
             let begun = make_event(index, *process, HistoryEventType::Invoke, (function, key), asked);
             pairing.add_event(begun).expect("it is idle");
             let stored = &mut state[usize::try_from(key).expect("a few")];
@@ -52,14 +52,14 @@ fn simulate_history(count: u64, claims: bool) -> OperationHistory {
                 *stored = Some((index, applied));
             }
             index += 1;
-            let response = EventPayload {
+            let response = HistoryEventPayload {
                 value: stored.map_or(HistoryValue::Null, |(value, _)| HistoryValue::One(value)),
                 shard: Some(1),
                 revision: stored.map(|(_, revision)| revision).filter(|_| claims),
                 applied: claims.then_some(applied),
                 term: Some(ObservedTerm { number: 1, node: 1 }),
                 log_time_ms: Some(applied),
-                ..EventPayload::default()
+                ..HistoryEventPayload::default()
             };
             let is_open = writes && random.is_multiple_of(1_000);
             ends.push((*process, function, key, response, is_open));

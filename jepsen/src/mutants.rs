@@ -22,7 +22,7 @@
 //! The harness knows a mutant only by name. A test in the crate that links both checks that the
 //! names match the server's.
 //!
-//! [`FaultKind::node_must_exit`]: crate::nemesis::Nemesis::must_end
+//! [`FaultKind::node_must_exit`]: crate::nemesis::FaultKind::node_must_exit
 
 use std::collections::BTreeSet;
 
@@ -220,12 +220,12 @@ pub(crate) const CAUGHT_BY_UNIT_TEST: &[(&str, &str, &str)] = &[
     (
         "no-directory-fsync",
         "ext4 keeps a name with the next fsync of any file, which comes before anybody relies on it",
-        "crashes_lose_nothing_durable_and_resurrect_nothing",
+        "wal_crashes_lose_nothing_durable_and_resurrect_nothing",
     ),
     (
         "stale-slot-map",
         "no slot moves yet, so no request comes to a shard that does not own its slot",
-        "a_slot_that_is_not_owned_is_not_looked_up",
+        "local_read_of_an_unowned_slot_fails_with_not_owner",
     ),
 ];
 

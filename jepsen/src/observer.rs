@@ -12,13 +12,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use crate::history::{HistoryRecorder, ReplicaHashReport};
-use crate::workload::{self, TestMachine};
+use crate::workload::{self, JepsenNodeEndpoints};
 
 const VIEW_TIMEOUT: Duration = Duration::from_millis(500);
 const IDENTITY_POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Debug)]
-pub(crate) struct ClusterObserver {
+pub(crate) struct JepsenClusterObserver {
     client: Client,
 }
 
@@ -28,7 +28,7 @@ pub(crate) struct NodeAtEndpoint {
     pub(crate) endpoint_index: usize,
 }
 
-impl ClusterObserver {
+impl JepsenClusterObserver {
     pub(crate) fn new(endpoints: &[String], token: Option<&Token>) -> Result<Self, ClientError> {
         Ok(Self { client: workload::build_client(endpoints, Some(VIEW_TIMEOUT), token)? })
     }
@@ -52,14 +52,14 @@ impl ClusterObserver {
 
     /// Learns which node runs on which machine. `machines` is in endpoint order; an unresponsive
     /// one keeps its last id.
-    pub(crate) async fn refresh_node_ids(&self, machines: &[TestMachine]) {
+    pub(crate) async fn refresh_node_ids(&self, machines: &[JepsenNodeEndpoints]) {
         for (place, view) in self.fetch_views().await {
             machines[place].set_node_id(view.node.filter(|_| view.cluster.is_some()));
         }
     }
 
     /// Runs until dropped.
-    pub(crate) async fn poll_node_ids(&self, machines: &[TestMachine]) -> Infallible {
+    pub(crate) async fn poll_node_ids(&self, machines: &[JepsenNodeEndpoints]) -> Infallible {
         loop {
             tokio::time::sleep(IDENTITY_POLL_INTERVAL).await;
             self.refresh_node_ids(machines).await;
@@ -130,17 +130,17 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 const REPLICA_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Polls replicas for the hash of their state: now and then during faults, and at the end until all of a shard have
-/// applied the same entry. [`crate::checker::shards::check_replica_agreement`] checks the results.
+/// applied the same entry. `check_replica_agreement` checks the results.
 #[derive(Debug)]
 pub(crate) struct ReplicaHashPoller {
     client: Client,
-    nodes: Vec<TestMachine>,
+    nodes: Vec<JepsenNodeEndpoints>,
     recorder: Arc<HistoryRecorder>,
 }
 
 impl ReplicaHashPoller {
     pub(crate) fn new(
-        nodes: &[TestMachine],
+        nodes: &[JepsenNodeEndpoints],
         recorder: &Arc<HistoryRecorder>,
         token: Option<&Token>,
     ) -> Result<Self, ClientError> {
@@ -167,7 +167,7 @@ impl ReplicaHashPoller {
 
     /// Polls each shard until its replicas on these nodes have applied the same entry, or until timeout. Unresponsive
     /// ones are recorded. Returns the nodes polled.
-    pub(crate) async fn poll_until_converged(&self, observer: &ClusterObserver, among: &[u32]) -> BTreeSet<u32> {
+    pub(crate) async fn poll_until_converged(&self, observer: &JepsenClusterObserver, among: &[u32]) -> BTreeSet<u32> {
         let mut asked = BTreeSet::new();
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         for (shard, voters) in observer.voters_by_shard().await {
@@ -178,7 +178,7 @@ impl ReplicaHashPoller {
             if voters.len() < 2 {
                 continue;
             }
-            asked.extend(voters.iter().filter_map(TestMachine::node_id));
+            asked.extend(voters.iter().filter_map(JepsenNodeEndpoints::node_id));
             loop {
                 let seen = self.poll_replicas(shard, &voters).await;
                 let first = seen.first().and_then(|replica| replica.as_of);
@@ -197,7 +197,7 @@ impl ReplicaHashPoller {
     }
 
     /// Asks these nodes for their replica of a shard, all at once.
-    async fn poll_replicas(&self, shard: u32, nodes: &[TestMachine]) -> Vec<ReplicaHashReport> {
+    async fn poll_replicas(&self, shard: u32, nodes: &[JepsenNodeEndpoints]) -> Vec<ReplicaHashReport> {
         let mut asked = JoinSet::new();
         // Note the node id now: it may change before the response.
         let nodes = nodes.iter().filter_map(|node| Some((node.node_id()?, &node.endpoint)));

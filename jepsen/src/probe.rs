@@ -10,8 +10,8 @@ use tokio::time::Instant;
 
 use crate::env::system::{FSFREEZE, STRACE, inject_sync_failures, is_traced, kill_and_wait};
 use crate::env::{
-    DirectedLink, EnvironmentKind, EnvironmentSpec, NETNS_REQUIRED_TOOLS, TestEnvironment, TestEnvironmentError,
-    clean_up_earlier_runs, clock, env_error,
+    DirectedLink, JepsenEnvironmentKind, JepsenEnvironmentSpec, NETNS_REQUIRED_TOOLS, TestEnvironment,
+    TestEnvironmentError, clean_up_earlier_runs, clock, env_error,
 };
 use crate::nemesis::FaultKind;
 use crate::workload::WorkloadProtocol;
@@ -19,7 +19,7 @@ use crate::workload::WorkloadProtocol;
 /// The environment, its unsupported faults, and the server binary.
 #[derive(Clone, Debug)]
 pub(crate) struct HarnessSetup {
-    pub(crate) environment: EnvironmentKind,
+    pub(crate) environment: JepsenEnvironmentKind,
     pub(crate) support: HostFaultSupport,
     pub(crate) program: PathBuf,
 }
@@ -43,17 +43,17 @@ pub(crate) struct HostFaultSupport {
 }
 
 impl HostFaultSupport {
-    pub(crate) fn why_unsupported(&self, nemesis: FaultKind, kind: EnvironmentKind) -> Option<String> {
+    pub(crate) fn why_unsupported(&self, nemesis: FaultKind, kind: JepsenEnvironmentKind) -> Option<String> {
         if nemesis.needs_fake_clock() {
             return clock::find_libfaketime().err().map(|missing| missing.to_string());
         }
         match (kind, &self.netns) {
-            (EnvironmentKind::Local, _) if nemesis.needs_private_disk() => {
+            (JepsenEnvironmentKind::Local, _) if nemesis.needs_private_disk() => {
                 Some("needs root, and --env netns".to_owned())
             }
-            (EnvironmentKind::Local, _) => None,
-            (EnvironmentKind::Netns, Some(why)) => Some(why.clone()),
-            (EnvironmentKind::Netns, None) => self.faults.get(&nemesis).cloned(),
+            (JepsenEnvironmentKind::Local, _) => None,
+            (JepsenEnvironmentKind::Netns, Some(why)) => Some(why.clone()),
+            (JepsenEnvironmentKind::Netns, None) => self.faults.get(&nemesis).cloned(),
         }
     }
 }
@@ -81,8 +81,8 @@ async fn probe_privileged_faults(found: &mut HostFaultSupport) -> Result<(), Tes
     let folder = std::env::temp_dir().join(format!("steadfast-doctor-{}", std::process::id()));
     let shown = folder.display();
     fs::create_dir(&folder).map_err(|error| env_error(&format!("{shown} cannot be made"), error))?;
-    let plan = EnvironmentSpec {
-        kind: EnvironmentKind::Netns,
+    let plan = JepsenEnvironmentSpec {
+        kind: JepsenEnvironmentKind::Netns,
         nodes: 2,
         folder: folder.clone(),
         program: "true".into(),

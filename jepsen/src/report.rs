@@ -8,8 +8,8 @@ use steadfast_cli::html::{self, Plot, PlotAxis, escape_html, render_legend, rend
 
 use crate::checker::{CheckerFinding, CheckerResults, CheckerVerdict, CounterExample};
 use crate::history::{
-    BankAccount, ClientOperation, FaultInterval, HistoryValue, OperationFunction, OperationHistory, OperationOutcome,
-    collect_faults,
+    BankAccount, FaultInterval, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome,
+    OperationHistory, collect_faults,
 };
 
 const STYLE: &str = include_str!("report.css");
@@ -191,7 +191,7 @@ fn plot_latencies(history: &OperationHistory, faults: &[FaultInterval]) -> Strin
     let width_ns = (history.last_ns / CURVE_POINTS).max(1);
     let mut took: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
     for operation in &history.operations {
-        let OperationOutcome::Ok(end, _) = operation.outcome else { continue };
+        let JepsenOpOutcome::Ok(end, _) = operation.outcome else { continue };
         let one_us = (end.time_ns - operation.call.time_ns) / 1_000;
         took.entry(end.time_ns / width_ns).or_default().push(one_us.max(10));
     }
@@ -209,7 +209,7 @@ fn plot_leaders(history: &OperationHistory, faults: &[FaultInterval]) -> Option<
     // Of each shard, by their ends: the terms that answers named.
     let mut seen: BTreeMap<u32, BTreeMap<_, (u64, u64)>> = BTreeMap::new();
     for operation in &history.operations {
-        let OperationOutcome::Ok(end, response) = &operation.outcome else { continue };
+        let JepsenOpOutcome::Ok(end, response) = &operation.outcome else { continue };
         let Some((shard, term)) = response.shard.zip(response.term) else { continue };
         let terms = seen.entry(shard).or_default();
         let span = terms.entry(term).or_insert((end.time_ns, end.time_ns));
@@ -268,7 +268,7 @@ fn plot_counter_example(
     faults: &[FaultInterval],
     found: &CounterExample,
 ) -> Option<String> {
-    let shown: Vec<&ClientOperation> =
+    let shown: Vec<&JepsenClientOperation> =
         found.operations.iter().map(|&place| &history.operations[place]).take(100).collect();
     let from_ns = shown.iter().map(|operation| operation.call.time_ns).min()?;
     let last = shown.iter().map(|operation| operation.end_time().unwrap_or(operation.call).time_ns);
@@ -289,7 +289,13 @@ fn plot_counter_example(
     Some(plot.to_svg())
 }
 
-fn draw_operation(plot: &mut Plot, history: &OperationHistory, operation: &ClientOperation, until_ns: u64, row: usize) {
+fn draw_operation(
+    plot: &mut Plot,
+    history: &OperationHistory,
+    operation: &JepsenClientOperation,
+    until_ns: u64,
+    row: usize,
+) {
     let span = ns_to_seconds(operation.call.time_ns)..ns_to_seconds(until_ns);
     plot.draw_bar(
         &format!("op {}", operation.outcome.completion_type()),
@@ -335,40 +341,40 @@ fn ns_to_seconds(ns: u64) -> f64 {
     ns as f64 / 1e9
 }
 
-pub(crate) fn describe_operation(history: &OperationHistory, operation: &ClientOperation) -> String {
+pub(crate) fn describe_operation(history: &OperationHistory, operation: &JepsenClientOperation) -> String {
     let key = operation.key.map_or("", |key| history.key_name(key));
     let (asked, seen) = (format_value(&operation.value), operation.ok_payload().map(|it| format_value(&it.value)));
     let what = match operation.function {
-        OperationFunction::Read | OperationFunction::Range => {
+        JepsenOpFunction::Read | JepsenOpFunction::Range => {
             format!("read {key}: {}", seen.unwrap_or("?".to_owned()))
         }
-        OperationFunction::Write => format!("write {key} := {asked}"),
-        OperationFunction::Cas => format!("cas {key}: {asked}"),
-        OperationFunction::Delete => format!("delete {key}"),
-        OperationFunction::Increment => format!("increment {key}: {}", seen.unwrap_or("?".to_owned())),
-        OperationFunction::Count => format!("count {key}: {}", seen.unwrap_or("?".to_owned())),
-        OperationFunction::Append | OperationFunction::Enqueue => {
+        JepsenOpFunction::Write => format!("write {key} := {asked}"),
+        JepsenOpFunction::Cas => format!("cas {key}: {asked}"),
+        JepsenOpFunction::Delete => format!("delete {key}"),
+        JepsenOpFunction::Increment => format!("increment {key}: {}", seen.unwrap_or("?".to_owned())),
+        JepsenOpFunction::Count => format!("count {key}: {}", seen.unwrap_or("?".to_owned())),
+        JepsenOpFunction::Append | JepsenOpFunction::Enqueue => {
             format!("push {asked} to {key}: length {}", seen.unwrap_or("?".to_owned()))
         }
-        OperationFunction::Dequeue => format!("pop {key}: {}", seen.unwrap_or("?".to_owned())),
-        OperationFunction::Add => format!("add {asked}"),
-        OperationFunction::ReadAll => format!("read the set: {}", seen.unwrap_or("?".to_owned())),
-        OperationFunction::List => format!("list after {asked}: {}", seen.unwrap_or("?".to_owned())),
-        OperationFunction::Transfer => {
+        JepsenOpFunction::Dequeue => format!("pop {key}: {}", seen.unwrap_or("?".to_owned())),
+        JepsenOpFunction::Add => format!("add {asked}"),
+        JepsenOpFunction::ReadAll => format!("read the set: {}", seen.unwrap_or("?".to_owned())),
+        JepsenOpFunction::List => format!("list after {asked}: {}", seen.unwrap_or("?".to_owned())),
+        JepsenOpFunction::Transfer => {
             format!("transfer {asked} in {key}: {}", format_accounts(&operation.accounts))
         }
-        OperationFunction::Balances => {
+        JepsenOpFunction::Balances => {
             let seen = operation.response().map(|(_, response)| format_accounts(&response.accounts));
             format!("balances of {key}: {}", seen.unwrap_or("?".to_owned()))
         }
-        OperationFunction::Fault | OperationFunction::Heal | OperationFunction::Compare | OperationFunction::End => {
+        JepsenOpFunction::Fault | JepsenOpFunction::Heal | JepsenOpFunction::Compare | JepsenOpFunction::End => {
             String::new()
         }
     };
     let began = format_ns_as_ms(operation.call.time_ns);
     let ended = operation.end_time().map_or("...".to_owned(), |end| format_ns_as_ms(end.time_ns));
     let outcome = match &operation.outcome {
-        OperationOutcome::Ok(_, response) => {
+        JepsenOpOutcome::Ok(_, response) => {
             let facts = [
                 ("n", response.node.map(u64::from)),
                 ("shard ", response.shard.map(u64::from)),
@@ -378,8 +384,8 @@ pub(crate) fn describe_operation(history: &OperationHistory, operation: &ClientO
             let facts = facts.into_iter().filter_map(|(name, it)| Some(format!("{name}{}", it?)));
             facts.collect::<Vec<_>>().join(", ")
         }
-        OperationOutcome::Fail(_, why, _) => format!("refused: {why}"),
-        OperationOutcome::Open(_, why) => format!("unknown: {why}"),
+        JepsenOpOutcome::Fail(_, why, _) => format!("refused: {why}"),
+        JepsenOpOutcome::Open(_, why) => format!("unknown: {why}"),
     };
     let line = format!("{began} to {ended} ms  client {}  {what}  {outcome}", operation.process);
     line.trim_end().to_owned()
@@ -412,10 +418,10 @@ pub(crate) fn format_ns_as_ms(ns: u64) -> String {
 mod tests {
     use super::*;
     use crate::checker::{CheckerSettings, check_history};
-    use crate::history::{EventPairer, HistoryEvent};
+    use crate::history::{HistoryEvent, InvokeCompletionPairer};
 
     fn history_from_lines(lines: &[&str]) -> OperationHistory {
-        let mut pairing = EventPairer::default();
+        let mut pairing = InvokeCompletionPairer::default();
         for (i, line) in lines.iter().enumerate() {
             let line = format!("{{\"index\":{i},\"time\":{},{line}}}", i * 100_000_000);
             pairing.add_event(serde_json::from_str::<HistoryEvent>(&line).expect(&line)).expect(&line);
@@ -424,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn report_is_self_contained_and_shows_violations() {
+    fn jepsen_report_is_self_contained_and_shows_violations() {
         let history = history_from_lines(&[
             r#""process":1,"type":"invoke","f":"write","key":"<k>","value":7"#,
             r#""process":1,"type":"ok","f":"write","key":"<k>","value":7,"shard":1,"term":"5.2""#,
@@ -458,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn report_identifies_its_run() {
+    fn jepsen_report_identifies_its_run() {
         let history = history_from_lines(&[]);
         let run = serde_json::json!({
             "options": {

@@ -6,7 +6,7 @@
 //!     -> stop nodes -> environment down
 //! ```
 //!
-//! [`crate::command::check`] writes the results into the same folder.
+//! The command `check` writes the results into the same folder.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -25,18 +25,18 @@ use steadfast_cli::launch::{ReadinessError, wait_until_ready};
 use tokio::time::{Instant, timeout};
 
 use crate::checker::CheckerSettings;
-use crate::checker::coverage::CoverageMinimums;
+use crate::checker::coverage::JepsenCoverageMinimums;
 use crate::env::node::TestNodeProcess;
-use crate::env::{self, EnvironmentKind, EnvironmentSpec, TestEnvironment, TestEnvironmentError};
+use crate::env::{self, JepsenEnvironmentKind, JepsenEnvironmentSpec, TestEnvironment, TestEnvironmentError};
 use crate::history::HistoryRecorder;
 use crate::nemesis::driver::{FaultCounts, NemesisDriver};
 use crate::nemesis::inject::run_transfer_schedule;
-use crate::nemesis::testbed::Testbed;
+use crate::nemesis::testbed::NemesisTestbed;
 use crate::nemesis::{FaultKind, FaultSchedule, SPARE_MACHINES};
-use crate::observer::{ClusterObserver, ReplicaHashPoller};
+use crate::observer::{JepsenClusterObserver, ReplicaHashPoller};
 use crate::probe::HarnessSetup;
 use crate::workload::{
-    self, CACHE_BYTES_MAX, OutcomeCounters, TestMachine, WorkloadContext, WorkloadKind, WorkloadProtocol,
+    self, CACHE_BYTES_MAX, JepsenNodeEndpoints, OkFailInfoCounters, WorkloadContext, WorkloadKind, WorkloadProtocol,
 };
 
 /// What a run's folder holds. The nodes' logs, `n1.log` and so on, are beside it.
@@ -99,7 +99,7 @@ pub(crate) struct TestRunOptions {
     /// The faults to follow, instead of drawing some.
     pub(crate) schedule: Option<FaultSchedule>,
     /// The minimum coverage, in addition to what the options imply.
-    pub(crate) minimums: CoverageMinimums,
+    pub(crate) minimums: JepsenCoverageMinimums,
     pub(crate) quiet: bool,
 }
 
@@ -156,7 +156,7 @@ impl TestRunOptions {
             fault_free_start: FAULT_FREE_START,
             journal_commit_s: None,
             schedule: None,
-            minimums: CoverageMinimums::default(),
+            minimums: JepsenCoverageMinimums::default(),
             quiet: true,
         }
     }
@@ -249,7 +249,7 @@ pub(crate) async fn execute_run(options: &TestRunOptions) -> Result<TestRunOutco
     );
     let shared = Arc::new(shared.with_workload(options.workload, options.protocol, None));
     let compare = ReplicaHashPoller::new(&shared.machines, &recorder, None).map_err(|error| cluster_error(&error))?;
-    let testbed = Testbed::new(env, machines.clone(), observer.clone(), options.shards);
+    let testbed = NemesisTestbed::new(env, machines.clone(), observer.clone(), options.shards);
     if schedule.fault_kinds().contains(&FaultKind::OldDirectory) {
         testbed.back_up_directories()?;
     }
@@ -299,10 +299,10 @@ async fn enable_eviction(env: &TestEnvironment) -> Result<(), TestRunError> {
 }
 
 /// Returns the machines that clients use. The first ones become nodes 1, 2 and so on at bootstrap.
-fn client_machines(env: &TestEnvironment, founded: u32) -> Vec<TestMachine> {
+fn client_machines(env: &TestEnvironment, founded: u32) -> Vec<JepsenNodeEndpoints> {
     let machine = |node: &TestNodeProcess| {
         let id = node.config.id;
-        let mut machine = TestMachine::new((id <= founded).then_some(id), node.http_endpoint());
+        let mut machine = JepsenNodeEndpoints::new((id <= founded).then_some(id), node.http_endpoint());
         machine.redis = node.config.redis;
         machine
     };
@@ -312,12 +312,12 @@ fn client_machines(env: &TestEnvironment, founded: u32) -> Vec<TestMachine> {
 /// Returns the nodes that did not refuse to start, an observer of them, and how many refused.
 fn surviving_nodes(
     env: &TestEnvironment,
-    machines: &[TestMachine],
-) -> Result<(Vec<u32>, ClusterObserver, usize), TestRunError> {
+    machines: &[JepsenNodeEndpoints],
+) -> Result<(Vec<u32>, JepsenClusterObserver, usize), TestRunError> {
     let left = env.nodes.iter().zip(machines).filter(|(node, _)| node.start_refusal.is_none());
     let left: Vec<_> = left.map(|(_, machine)| machine).collect();
     let endpoints: Vec<_> = left.iter().map(|machine| machine.endpoint.clone()).collect();
-    let observer = ClusterObserver::new(&endpoints, None).map_err(|error| cluster_error(&error))?;
+    let observer = JepsenClusterObserver::new(&endpoints, None).map_err(|error| cluster_error(&error))?;
     let ids = left.iter().filter_map(|machine| machine.node_id()).collect();
     Ok((ids, observer, machines.len() - left.len()))
 }
@@ -340,7 +340,7 @@ async fn create_environment(
     schedule: &FaultSchedule,
     spares: u32,
 ) -> Result<TestEnvironment, TestRunError> {
-    if options.setup.environment == EnvironmentKind::Netns {
+    if options.setup.environment == JepsenEnvironmentKind::Netns {
         for run in env::clean_up_earlier_runs()? {
             print_progress(options.quiet, &format!("healed what the run {run} had left behind"));
         }
@@ -349,7 +349,7 @@ async fn create_environment(
     if options.workload.allows_eviction() {
         environment.push(("STEADFAST_MEMORY_MAX".to_owned(), CACHE_BYTES_MAX.to_string()));
     }
-    let plan = EnvironmentSpec {
+    let plan = JepsenEnvironmentSpec {
         kind: options.setup.environment,
         nodes: options.nodes + spares,
         folder: options.folder.clone(),
@@ -449,7 +449,11 @@ fn write_json(path: &Path, value: &serde_json::Value) -> Result<(), TestRunError
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts all nodes and makes a cluster of the first so many. The others wait.
-async fn create_cluster(env: &mut TestEnvironment, count: u32, shards: u32) -> Result<ClusterObserver, TestRunError> {
+async fn create_cluster(
+    env: &mut TestEnvironment,
+    count: u32,
+    shards: u32,
+) -> Result<JepsenClusterObserver, TestRunError> {
     for node in &mut env.nodes {
         let id = node.config.id;
         node.start().map_err(|error| TestRunError::Cluster(format!("n{id} does not start: {error}")))?;
@@ -470,7 +474,7 @@ async fn create_cluster(env: &mut TestEnvironment, count: u32, shards: u32) -> R
             return Err(TestRunError::Cluster(format!("n{id} ended ({how}): see {log}")));
         }
     }
-    let observer = ClusterObserver::new(&endpoints, None).map_err(|error| cluster_error(&error))?;
+    let observer = JepsenClusterObserver::new(&endpoints, None).map_err(|error| cluster_error(&error))?;
     match wait_healthy(&observer, 0).await {
         Some(_) => Ok(observer),
         None => Err(TestRunError::Cluster(format!("not every node served within {STARTUP_TIMEOUT:?}"))),
@@ -478,7 +482,7 @@ async fn create_cluster(env: &mut TestEnvironment, count: u32, shards: u32) -> R
 }
 
 /// Waits until all but `out` nodes serve. Returns how long that took, or `None` on timeout.
-async fn wait_healthy(observer: &ClusterObserver, out: usize) -> Option<Duration> {
+async fn wait_healthy(observer: &JepsenClusterObserver, out: usize) -> Option<Duration> {
     let began = Instant::now();
     let is_healthy = async || observer.is_healthy(out).await.then(|| began.elapsed()).ok_or(());
     wait_until_ready(&[], STARTUP_TIMEOUT, is_healthy).await.ok()
@@ -502,16 +506,16 @@ pub(crate) async fn run_on_existing_cluster(
             .node
             .ok_or_else(|| TestRunError::Cluster(format!("the node at {endpoint} belongs to no cluster yet")))?;
         shards = shards.max(u32::try_from(view.shards.len()).unwrap_or(u32::MAX));
-        targets.push(TestMachine::new(Some(id), endpoint.clone()));
+        targets.push(JepsenNodeEndpoints::new(Some(id), endpoint.clone()));
         known.extend(view.nodes);
     }
     let nodes = u32::try_from(targets.len()).unwrap_or(u32::MAX);
     let all = discover_machines(&client, &targets, &known).await;
     let recorder = create_recorder(&options.folder)?;
     let reached: Vec<_> = all.iter().map(|node| node.endpoint.clone()).collect();
-    let observer = ClusterObserver::new(&reached, token).map_err(|error| cluster_error(&error))?;
+    let observer = JepsenClusterObserver::new(&reached, token).map_err(|error| cluster_error(&error))?;
     let compare = ReplicaHashPoller::new(&all, &recorder, token).map_err(|error| cluster_error(&error))?;
-    let ids: Vec<_> = all.iter().filter_map(TestMachine::node_id).collect();
+    let ids: Vec<_> = all.iter().filter_map(JepsenNodeEndpoints::node_id).collect();
     // A private key prefix, unique by seed and pid.
     let prefix = format!("jepsen/{:x}-{:x}/", options.seed, std::process::id());
     print_progress(options.quiet, &format!("keys begin with {prefix}, and are deleted in the end"));
@@ -549,14 +553,18 @@ pub(crate) async fn run_on_existing_cluster(
 
 /// Returns the nodes that were named, and those that they know and that can be reached from here:
 /// their replicas are compared, too.
-async fn discover_machines(client: &Client, named: &[TestMachine], known: &[NodeView]) -> Vec<TestMachine> {
+async fn discover_machines(
+    client: &Client,
+    named: &[JepsenNodeEndpoints],
+    known: &[NodeView],
+) -> Vec<JepsenNodeEndpoints> {
     let mut all = named.to_vec();
     for node in known {
         let Some(endpoint) = node.http.clone() else { continue };
         if all.iter().all(|target| target.node_id() != Some(node.id))
             && client.view(&endpoint).await.is_ok_and(|view| view.node == Some(node.id))
         {
-            all.push(TestMachine::new(Some(node.id), endpoint));
+            all.push(JepsenNodeEndpoints::new(Some(node.id), endpoint));
         }
     }
     all
@@ -575,7 +583,7 @@ fn print_progress(quiet: bool, text: &str) {
 }
 
 /// Runs until dropped.
-async fn show_live_counts(quiet: bool, counts: &OutcomeCounters) -> std::convert::Infallible {
+async fn show_live_counts(quiet: bool, counts: &OkFailInfoCounters) -> std::convert::Infallible {
     if quiet {
         return std::future::pending().await;
     }
@@ -598,9 +606,9 @@ mod tests {
     use super::*;
     use crate::probe::HostFaultSupport;
 
-    fn required_coverage(nemeses: &[FaultKind], seconds: u64) -> CoverageMinimums {
+    fn required_coverage(nemeses: &[FaultKind], seconds: u64) -> JepsenCoverageMinimums {
         let (support, program) = (HostFaultSupport::default(), "/nowhere".into());
-        let setup = HarnessSetup { environment: EnvironmentKind::Local, support, program };
+        let setup = HarnessSetup { environment: JepsenEnvironmentKind::Local, support, program };
         let options = TestRunOptions::new(setup, WorkloadKind::Set, 1, "/nowhere".into());
         let options = TestRunOptions { nemeses: nemeses.to_vec(), shards: 1, ..options };
         let usable: Vec<_> = nemeses.iter().copied().filter(|it| !it.needs_private_disk()).collect();

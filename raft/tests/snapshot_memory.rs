@@ -20,7 +20,7 @@ fn peak_memory_bytes() -> u64 {
 }
 
 #[test]
-fn memory_does_not_grow_with_the_snapshot() {
+fn memory_use_does_not_grow_with_snapshot_size() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let store = SledSnapshotStore::open(directory.path()).expect("an empty directory");
     let (group, position) = (GroupId::first_attempt(ShardId(1)), LogPosition::default());

@@ -22,7 +22,7 @@ pub(crate) enum AclChange<'a> {
     SetUser {
         name: &'a str,
         starts_enabled: bool,
-        edits: Vec<UserChange>,
+        edits: Vec<AclUserEdit>,
     },
     DeleteUser(&'a str),
     /// Adds a token. With an overlap it may replace one of the same name, which stays valid for at
@@ -38,7 +38,7 @@ pub(crate) enum AclChange<'a> {
     },
 }
 
-pub(crate) enum UserChange {
+pub(crate) enum AclUserEdit {
     Enable(bool),
     Roles(BTreeSet<String>),
     AddPassword(Bytes),
@@ -109,7 +109,9 @@ impl Authenticator {
             }
             AclChange::SetUser { name, starts_enabled, ref edits } => {
                 // A mistyped name must not look like a successful lockout.
-                if starts_enabled && matches!(edits[..], [UserChange::Enable(false)]) && !users.users.contains_key(name)
+                if starts_enabled
+                    && matches!(edits[..], [AclUserEdit::Enable(false)])
+                    && !users.users.contains_key(name)
                 {
                     return Err(missing("user", name));
                 }
@@ -137,25 +139,25 @@ impl Authenticator {
         Ok(())
     }
 
-    async fn apply_to_user(&self, edit: &UserChange, user: &mut UserRecord) -> Result<(), AclChangeError> {
+    async fn apply_to_user(&self, edit: &AclUserEdit, user: &mut UserRecord) -> Result<(), AclChangeError> {
         match edit {
-            UserChange::Enable(is_enabled) => user.is_enabled = *is_enabled,
-            UserChange::Roles(roles) => user.roles.clone_from(roles),
-            UserChange::AddPassword(password) => {
+            AclUserEdit::Enable(is_enabled) => user.is_enabled = *is_enabled,
+            AclUserEdit::Roles(roles) => user.roles.clone_from(roles),
+            AclUserEdit::AddPassword(password) => {
                 let max = limits::TOKEN_BYTES_MAX;
                 if !(1..=max).contains(&password.len()) {
                     return Err(AclChangeError::Invalid(format!("a password has 1 to {max} bytes")));
                 }
                 user.passwords.insert(self.passwords.hash(user.salt, password).await);
             }
-            UserChange::RemovePassword(password) => {
+            AclUserEdit::RemovePassword(password) => {
                 if !user.passwords.remove(&self.passwords.hash(user.salt, password).await) {
                     return Err(AclChangeError::Invalid("the user has no such password".to_owned()));
                 }
             }
-            UserChange::ClearPasswords => user.passwords.clear(),
-            UserChange::Reset => *user = UserRecord { salt: user.salt, ..UserRecord::default() },
-            UserChange::EditGrant(change) => change(Arc::make_mut(&mut user.direct_grant)),
+            AclUserEdit::ClearPasswords => user.passwords.clear(),
+            AclUserEdit::Reset => *user = UserRecord { salt: user.salt, ..UserRecord::default() },
+            AclUserEdit::EditGrant(change) => change(Arc::make_mut(&mut user.direct_grant)),
         }
         Ok(())
     }

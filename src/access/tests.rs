@@ -8,7 +8,7 @@ use steadfast_state::entry::access::RoleGrant;
 use steadfast_state::permissions::RequiredAccess;
 use tokio::time::{Instant, advance};
 
-use super::edit::{AclChange, AclChangeError, UserChange};
+use super::edit::{AclChange, AclChangeError, AclUserEdit};
 use super::*;
 use crate::resp::tests::with_node_and_token;
 
@@ -32,7 +32,7 @@ pub(crate) fn run_with_users(shards: u32, test: impl AsyncFnOnce(Node, Arc<Authe
             ("writer", owner("app:")),
             ("admin", RoleGrant { is_admin: true, ..RoleGrant::default() }),
         ] {
-            let user = set_user_change(name, UserChange::Roles([name.to_owned()].into()));
+            let user = set_user_change(name, AclUserEdit::Roles([name.to_owned()].into()));
             for change in [AclChange::SetRole(name, grant), user, add_token_change(name, name, None)] {
                 change_acl(&gate, &node, &change).await.unwrap();
             }
@@ -49,7 +49,7 @@ pub(crate) async fn change_acl(
     Box::pin(gate.change_acl(node, edit, Instant::now() + Duration::from_secs(30))).await
 }
 
-pub(crate) fn set_user_change(name: &str, edit: UserChange) -> AclChange<'_> {
+pub(crate) fn set_user_change(name: &str, edit: AclUserEdit) -> AclChange<'_> {
     AclChange::SetUser { name, starts_enabled: true, edits: vec![edit] }
 }
 
@@ -88,7 +88,7 @@ pub(crate) fn check_permissions_doc(heading: &str, seen: Vec<(String, String, [b
 
 /// The transport's own tests show that each is rejected without the token.
 #[test]
-fn peer_messages_are_documented_as_declared() {
+fn permissions_doc_lists_every_peer_request_kind() {
     let kinds = steadfast_raft::transport::frame::PeerRequestKind::ALL;
     let row = |kind| ("the nodes' token".to_owned(), format!("{kind:?}"), [false; 5]);
     check_permissions_doc("Messages between nodes", kinds.map(row).into());
@@ -119,7 +119,7 @@ fn a_rotated_token_stays_valid_for_the_overlap() {
 #[test]
 fn wrong_passwords_are_throttled_but_valid_logins_are_not() {
     run_with_users(1, async |node, gate| {
-        change_acl(&gate, &node, &set_user_change("ada", UserChange::AddPassword("right".into()))).await.unwrap();
+        change_acl(&gate, &node, &set_user_change("ada", AclUserEdit::AddPassword("right".into()))).await.unwrap();
         let log_in = async |it: &str| gate.log_in(&node, SOURCE, Some(b"ada"), it.as_bytes()).await.err();
         let began = Instant::now();
         assert_eq!(join_all(["right"; 200].map(&log_in)).await, vec![None; 200]);
@@ -133,7 +133,7 @@ fn wrong_passwords_are_throttled_but_valid_logins_are_not() {
         assert_eq!(began.elapsed(), Duration::ZERO);
         assert_eq!([log_in("wrong").await, log_in("right").await], [Some(LoginError::WrongCredentials), None]);
         assert!(Duration::from_secs(1) <= began.elapsed());
-        change_acl(&gate, &node, &set_user_change("ada", UserChange::ClearPasswords)).await.unwrap();
+        change_acl(&gate, &node, &set_user_change("ada", AclUserEdit::ClearPasswords)).await.unwrap();
         assert_eq!(log_in("right").await, Some(LoginError::WrongCredentials), "it was remembered");
     });
 }
@@ -141,7 +141,7 @@ fn wrong_passwords_are_throttled_but_valid_logins_are_not() {
 #[test]
 fn concurrent_acl_changes_are_all_kept() {
     run_with_users(1, async |node, gate| {
-        let changes = ["a", "b", "c", "d"].map(|name| set_user_change(name, UserChange::Enable(true)));
+        let changes = ["a", "b", "c", "d"].map(|name| set_user_change(name, AclUserEdit::Enable(true)));
         join_all(changes.iter().map(async |it| change_acl(&gate, &node, it).await.unwrap())).await;
         assert_eq!(node.users().unwrap().users.len(), 8);
     });

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use steadfast_codec::limits;
-use steadfast_raft::node::NodeSettings;
+use steadfast_raft::node::NodeTuning;
 use steadfast_raft::sys::net::PeerAddress;
 use steadfast_raft::transport::token::ClusterToken;
 
@@ -64,7 +64,7 @@ pub(crate) struct ValidatedConfig {
     pub(crate) memory_limit_bytes: Option<u64>,
     /// How many threads serve shards and connections.
     pub(crate) threads: NonZeroUsize,
-    pub(crate) settings: NodeSettings,
+    pub(crate) settings: NodeTuning,
 }
 
 /// How a node speaks TLS. All files are in PEM.
@@ -166,8 +166,8 @@ impl ConfigLayer {
     }
 
     /// Checks the timers, sizes and bounds.
-    fn node_settings(&self, limit_bytes: Option<u64>) -> Result<NodeSettings, ConfigError> {
-        let default = NodeSettings::default();
+    fn node_settings(&self, limit_bytes: Option<u64>) -> Result<NodeTuning, ConfigError> {
+        let default = NodeTuning::default();
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let number = |set: Option<IntegerSetting>, default: u64| set.map_or(default, |IntegerSetting(number)| number);
         let bytes = |set: Option<ByteSizeSetting>, default: u64| set.map_or(default, |ByteSizeSetting(bytes)| bytes);
@@ -197,7 +197,7 @@ impl ConfigLayer {
         if let Some(ByteSizeSetting(memory)) = self.memory_max {
             check_at_least("memory_max", memory, MEMORY_BYTES_MIN, "1MiB, one value")?;
         }
-        Ok(NodeSettings {
+        Ok(NodeTuning {
             heartbeat: Duration::from_millis(heartbeat),
             election_min: Duration::from_millis(election_min),
             election_max: Duration::from_millis(election_max),

@@ -52,7 +52,7 @@ mod tests {
 
     use clap::Parser;
     use steadfast_codec::limits;
-    use steadfast_raft::node::NodeSettings;
+    use steadfast_raft::node::NodeTuning;
     use steadfast_raft::sys::net::PeerAddress;
 
     use super::*;
@@ -99,13 +99,13 @@ mod tests {
     }
 
     #[test]
-    fn defaults_suit_one_machine() {
+    fn config_defaults_suit_one_machine() {
         let config = config_from_flags(&[]).expect("defaults");
         assert_eq!(config.http.to_string(), "127.0.0.1:7301");
         assert_eq!(config.peer.to_string(), "127.0.0.1:7401");
         assert_eq!(config.http_advertise, PeerAddress("127.0.0.1:7301".to_owned()));
         assert_eq!(config.peer_advertise, PeerAddress("127.0.0.1:7401".to_owned()));
-        assert_eq!(config.settings, NodeSettings::default());
+        assert_eq!(config.settings, NodeTuning::default());
     }
 
     #[test]
@@ -155,7 +155,7 @@ mod tests {
         let variables = settings.map(|(key, value)| (format!("STEADFAST_{}", key.to_uppercase()), value));
         let variables: Vec<_> = variables.iter().map(|(name, value)| (name.as_str(), *value)).collect();
         assert_eq!(load_config("", &variables, &[]).expect("good settings"), from_file);
-        let expected = NodeSettings {
+        let expected = NodeTuning {
             heartbeat: Duration::from_millis(50),
             election_min: Duration::from_millis(200),
             election_max: Duration::from_millis(300),
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_keys_are_refused_with_their_name() {
+    fn unknown_config_keys_are_refused_with_their_name() {
         assert_config_error(load_config("dta = \"d\"", &[], &[]), &["dta", "data"]);
         assert_config_error(config_from_flags(&["--memroy-max", "1GiB"]), &["--memroy-max"]);
     }
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_values_name_their_key() {
+    fn malformed_config_values_are_refused_naming_their_setting() {
         assert_config_error(load_config("memory_max = \"lots\"", &[], &[]), &["memory_max", "512MiB"]);
         assert_config_error(load_config("heartbeat_ms = -1", &[], &[]), &["heartbeat_ms", "negative"]);
         assert_config_error(load_config("segments_max = \"+3\"", &[], &[]), &["segments_max", "whole number"]);
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn booleans_accept_the_usual_spellings() {
+    fn config_booleans_accept_the_usual_spellings() {
         for (word, expected) in [("1", true), ("yes", true), ("True", true), ("ON", true), ("0", false), ("no", false)]
         {
             let environment = [("STEADFAST_INSECURE", word), ("STEADFAST_HTTP", "10.0.0.1:7301")];

@@ -23,9 +23,9 @@
 //! ```
 
 use anyhow::Context;
-use steadfast_cli::command::GlobalOptions;
+use steadfast_cli::command::GlobalCliOptions;
 
-use crate::certs::LocalCertificates;
+use crate::certs::DevClusterCertificates;
 
 mod data_dir;
 mod flags;
@@ -42,20 +42,20 @@ use node::DevCredentials;
 use signals::DevSignals;
 use terminal::print_line;
 
-pub(crate) fn run(flags: &DevFlags, client: &GlobalOptions) -> anyhow::Result<()> {
+pub(crate) fn run(flags: &DevFlags, client: &GlobalCliOptions) -> anyhow::Result<()> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the async runtime")?;
     runtime.block_on(run_cluster(flags, client))
 }
 
-async fn run_cluster(flags: &DevFlags, client: &GlobalOptions) -> anyhow::Result<()> {
+async fn run_cluster(flags: &DevFlags, client: &GlobalCliOptions) -> anyhow::Result<()> {
     let mut signals = DevSignals::new()?;
     let program = std::env::current_exe().context("cannot find the path of this executable")?;
     // Locals drop in reverse order, so the nodes die before their directory is removed.
     let (place, shape) = data_dir::prepare_directory(flags, &program)?;
     // The printed commands may be pasted in another directory.
     let token_file = client.token_file.as_deref().map(std::path::absolute).transpose()?;
-    let certificates = flags.tls.then(|| LocalCertificates::create(&place.path().join("certs")));
+    let certificates = flags.tls.then(|| DevClusterCertificates::create(&place.path().join("certs")));
     let access = &DevCredentials { token_file, certificates: certificates.transpose()? };
     let mut nodes = startup::create_nodes(&place, shape, &program, access)?;
     let raised = tokio::select! {

@@ -7,7 +7,7 @@ use std::process::{Command, ExitStatus};
 
 use steadfast_cli::launch::{RedisPorts, ServerProcess, is_port_free, node_start_args};
 
-use crate::certs::LocalCertificates;
+use crate::certs::DevClusterCertificates;
 
 /// Settings that the user's environment overrides.
 const DEFAULT_ENV: [(&str, &str); 2] = [
@@ -21,7 +21,7 @@ const DEFAULT_ENV: [(&str, &str); 2] = [
 #[derive(Debug)]
 pub(super) struct DevCredentials {
     pub(super) token_file: Option<PathBuf>,
-    pub(super) certificates: Option<LocalCertificates>,
+    pub(super) certificates: Option<DevClusterCertificates>,
 }
 
 #[derive(Debug)]
@@ -47,7 +47,7 @@ impl DevNode {
         if let Some(file) = &access.token_file {
             command.arg("--token-file").arg(file);
         }
-        if let Some(LocalCertificates { ca, node }) = &access.certificates {
+        if let Some(DevClusterCertificates { ca, node }) = &access.certificates {
             command.arg("--tls-cert").arg(node).arg("--tls-ca").arg(ca);
         }
         command.envs(DEFAULT_ENV.into_iter().filter(|(name, _)| std::env::var_os(name).is_none()));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use steadfast_cli::launch::ServerProcess;
 use steadfast_cli::output::style::{OutputFormat, TerminalStyle};
-use steadfast_cli::output::{CliOutput, ClusterReport, WaitGoal};
+use steadfast_cli::output::{CliOutput, ClusterReport, ClusterWaitGoal};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::node::DevNode;
@@ -24,7 +24,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum DevKeyCommand {
+enum DevHotkeyCommand {
     Kill,
     Restart,
     Freeze,
@@ -40,20 +40,20 @@ struct KeyPressParser {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct PendingRecovery {
+struct DevClusterRecoveryTimer {
     since: Instant,
-    goal: WaitGoal,
+    goal: ClusterWaitGoal,
 }
 
 impl KeyPressParser {
     /// Returns a key's command and target node. `None`: incomplete so far.
-    fn feed(&mut self, key: u8) -> Option<(DevKeyCommand, Option<u16>)> {
+    fn feed(&mut self, key: u8) -> Option<(DevHotkeyCommand, Option<u16>)> {
         let wish = match key {
-            b'k' | b'K' => DevKeyCommand::Kill,
-            b'r' | b'R' => DevKeyCommand::Restart,
-            b'p' | b'P' => DevKeyCommand::Freeze,
-            b's' | b'S' => DevKeyCommand::Status,
-            b'q' | b'Q' => DevKeyCommand::Quit,
+            b'k' | b'K' => DevHotkeyCommand::Kill,
+            b'r' | b'R' => DevHotkeyCommand::Restart,
+            b'p' | b'P' => DevHotkeyCommand::Freeze,
+            b's' | b'S' => DevHotkeyCommand::Status,
+            b'q' | b'Q' => DevHotkeyCommand::Quit,
             b'1'..=b'9' => {
                 self.node = Some(u16::from(key - b'0'));
                 return None;
@@ -62,7 +62,7 @@ impl KeyPressParser {
                 self.node = None;
                 return None;
             }
-            _ => DevKeyCommand::Help,
+            _ => DevHotkeyCommand::Help,
         };
         Some((wish, self.node.take()))
     }
@@ -76,7 +76,7 @@ pub(super) async fn run_interactive(nodes: &mut DevCluster, signals: &mut DevSig
     }
     let next = if keys.is_some() { "`r` restarts it" } else { "restart dev to get it back" };
     let mut reader = KeyPressParser::default();
-    let mut watch: Option<PendingRecovery> = None;
+    let mut watch: Option<DevClusterRecoveryTimer> = None;
     loop {
         tokio::select! {
             name = signals.shutdown.recv() => {
@@ -90,7 +90,7 @@ pub(super) async fn run_interactive(nodes: &mut DevCluster, signals: &mut DevSig
             }
             key = next_key_press(&mut keys) => match reader.feed(key) {
                 None => {}
-                Some((DevKeyCommand::Quit, _)) => return,
+                Some((DevHotkeyCommand::Quit, _)) => return,
                 Some((wish, node)) => watch = run_key_command(nodes, wish, node, no_color).await.or(watch),
             },
             () = sleep(POLL_INTERVAL), if watch.is_some() => {
@@ -115,33 +115,33 @@ async fn next_key_press(keys: &mut Option<RawTerminal>) -> u8 {
 /// Executes a command. Returns the recovery to wait for.
 async fn run_key_command(
     nodes: &mut DevCluster,
-    wish: DevKeyCommand,
+    wish: DevHotkeyCommand,
     chosen: Option<u16>,
     no_color: bool,
-) -> Option<PendingRecovery> {
+) -> Option<DevClusterRecoveryTimer> {
     let count = nodes.nodes.len();
     if let Some(none) = chosen.filter(|&id| count < usize::from(id)) {
         print_line(&format!("there is no node {none}, only 1 to {count}"));
         return None;
     }
-    let led = Some(PendingRecovery { since: Instant::now(), goal: WaitGoal::Leader });
+    let led = Some(DevClusterRecoveryTimer { since: Instant::now(), goal: ClusterWaitGoal::Leader });
     match wish {
-        DevKeyCommand::Kill => inject_fault(nodes, chosen, ServerProcess::kill, "killed").await.and(led),
-        DevKeyCommand::Freeze => {
+        DevHotkeyCommand::Kill => inject_fault(nodes, chosen, ServerProcess::kill, "killed").await.and(led),
+        DevHotkeyCommand::Freeze => {
             let frozen = |node: &&mut DevNode| node.process.is_paused() && chosen.is_none_or(|id| id == node.id);
             if let Some(node) = nodes.nodes.iter_mut().find(frozen) {
                 node.process.resume();
                 print_line(&format!("node {} resumed", node.id));
-                return Some(PendingRecovery { since: Instant::now(), goal: WaitGoal::Healthy });
+                return Some(DevClusterRecoveryTimer { since: Instant::now(), goal: ClusterWaitGoal::Healthy });
             }
             inject_fault(nodes, chosen, ServerProcess::pause, "paused").await.and(led)
         }
-        DevKeyCommand::Restart => restart_nodes(nodes, chosen),
-        DevKeyCommand::Status => {
+        DevHotkeyCommand::Restart => restart_nodes(nodes, chosen),
+        DevHotkeyCommand::Status => {
             print_status(nodes, no_color).await;
             None
         }
-        DevKeyCommand::Quit | DevKeyCommand::Help => {
+        DevHotkeyCommand::Quit | DevHotkeyCommand::Help => {
             print_line(KEY_HELP);
             None
         }
@@ -176,7 +176,7 @@ async fn inject_fault(
 }
 
 /// Starts what is down: the chosen node, or all.
-fn restart_nodes(nodes: &mut DevCluster, chosen: Option<u16>) -> Option<PendingRecovery> {
+fn restart_nodes(nodes: &mut DevCluster, chosen: Option<u16>) -> Option<DevClusterRecoveryTimer> {
     let wanted = |node: &&mut DevNode| node.process.is_down() && chosen.is_none_or(|id| id == node.id);
     let mut some = false;
     for node in nodes.nodes.iter_mut().filter(wanted) {
@@ -190,7 +190,7 @@ fn restart_nodes(nodes: &mut DevCluster, chosen: Option<u16>) -> Option<PendingR
         print_line("nothing is down");
         return None;
     }
-    Some(PendingRecovery { since: Instant::now(), goal: WaitGoal::Healthy })
+    Some(DevClusterRecoveryTimer { since: Instant::now(), goal: ClusterWaitGoal::Healthy })
 }
 
 /// Prints the cluster's status and each node that is down or paused.
@@ -207,21 +207,21 @@ async fn print_status(nodes: &DevCluster, no_color: bool) {
 }
 
 /// Polls for recovery and reports it. Returns what is still awaited.
-async fn poll_recovery(nodes: &DevCluster, watch: Option<PendingRecovery>) -> Option<PendingRecovery> {
-    let PendingRecovery { since, goal } = watch?;
+async fn poll_recovery(nodes: &DevCluster, watch: Option<DevClusterRecoveryTimer>) -> Option<DevClusterRecoveryTimer> {
+    let DevClusterRecoveryTimer { since, goal } = watch?;
     let report = nodes.collect_report().await;
     let took = since.elapsed();
     if report.meets_goal(goal) {
         let what = match goal {
-            WaitGoal::Leader => "every shard has a leader again",
-            WaitGoal::Healthy => "healthy again",
+            ClusterWaitGoal::Leader => "every shard has a leader again",
+            ClusterWaitGoal::Healthy => "healthy again",
         };
         print_line(&format!("{what}, after {} ms", took.as_millis()));
         return None;
     }
     // A node that is still down or paused is expected; only its effect on the others is news.
     let harmed = nodes.nodes.iter().any(|node| !node.process.is_running());
-    if goal == WaitGoal::Healthy && harmed && report.meets_goal(WaitGoal::Leader) {
+    if goal == ClusterWaitGoal::Healthy && harmed && report.meets_goal(ClusterWaitGoal::Leader) {
         print_line(&format!("every shard has a leader; not all nodes are up ({} ms)", took.as_millis()));
         return None;
     }
@@ -277,27 +277,27 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn assert_keys_parse_to(keys: &[u8], expected: &[(DevKeyCommand, Option<u16>)]) {
+    fn assert_keys_parse_to(keys: &[u8], expected: &[(DevHotkeyCommand, Option<u16>)]) {
         let mut reader = KeyPressParser::default();
         let read: Vec<_> = keys.iter().filter_map(|&key| reader.feed(key)).collect();
         assert_eq!(read, expected, "{}", keys.escape_ascii());
     }
 
     #[test]
-    fn a_digit_selects_the_node_for_the_next_key_press_only() {
-        assert_keys_parse_to(b"k", &[(DevKeyCommand::Kill, None)]);
-        assert_keys_parse_to(b"2k", &[(DevKeyCommand::Kill, Some(2))]);
-        assert_keys_parse_to(b"2kk", &[(DevKeyCommand::Kill, Some(2)), (DevKeyCommand::Kill, None)]);
-        assert_keys_parse_to(b"12p", &[(DevKeyCommand::Freeze, Some(2))]);
-        assert_keys_parse_to(b"3 r", &[(DevKeyCommand::Restart, None)]);
+    fn dev_console_digit_selects_the_node_for_the_next_key_only() {
+        assert_keys_parse_to(b"k", &[(DevHotkeyCommand::Kill, None)]);
+        assert_keys_parse_to(b"2k", &[(DevHotkeyCommand::Kill, Some(2))]);
+        assert_keys_parse_to(b"2kk", &[(DevHotkeyCommand::Kill, Some(2)), (DevHotkeyCommand::Kill, None)]);
+        assert_keys_parse_to(b"12p", &[(DevHotkeyCommand::Freeze, Some(2))]);
+        assert_keys_parse_to(b"3 r", &[(DevHotkeyCommand::Restart, None)]);
         assert_keys_parse_to(
             b"RSQ?x",
             &[
-                (DevKeyCommand::Restart, None),
-                (DevKeyCommand::Status, None),
-                (DevKeyCommand::Quit, None),
-                (DevKeyCommand::Help, None),
-                (DevKeyCommand::Help, None),
+                (DevHotkeyCommand::Restart, None),
+                (DevHotkeyCommand::Status, None),
+                (DevHotkeyCommand::Quit, None),
+                (DevHotkeyCommand::Help, None),
+                (DevHotkeyCommand::Help, None),
             ],
         );
     }

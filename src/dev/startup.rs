@@ -12,7 +12,7 @@ use steadfast_cli::client::{Client, ENDPOINTS_DEFAULT};
 use steadfast_cli::command::cluster::survey::fetch_endpoint_reports;
 use steadfast_cli::exit::Exit;
 use steadfast_cli::launch::{ReadinessError, wait_until_ready};
-use steadfast_cli::output::{ClusterReport, WaitGoal};
+use steadfast_cli::output::{ClusterReport, ClusterWaitGoal};
 use tokio::time::Instant;
 
 use super::data_dir::{DevDirectory, DevTopology};
@@ -28,7 +28,7 @@ pub(super) struct DevCluster {
 }
 
 #[derive(Debug)]
-pub(super) struct StartedCluster {
+pub(super) struct DevClusterStartupReport {
     report: ClusterReport,
     took: Duration,
     is_new: bool,
@@ -94,7 +94,10 @@ pub(super) fn create_nodes(
 }
 
 /// Starts all nodes, bootstraps the cluster, and waits until it is healthy.
-pub(super) async fn start_cluster(nodes: &mut DevCluster, shape: DevTopology) -> anyhow::Result<StartedCluster> {
+pub(super) async fn start_cluster(
+    nodes: &mut DevCluster,
+    shape: DevTopology,
+) -> anyhow::Result<DevClusterStartupReport> {
     let started = Instant::now();
     for node in &mut nodes.nodes {
         node.start().with_context(|| format!("node {} cannot be started", node.id))?;
@@ -117,10 +120,10 @@ pub(super) async fn start_cluster(nodes: &mut DevCluster, shape: DevTopology) ->
     };
     let report = wait_until(nodes, deadline, "the cluster is healthy", |it| {
         // The data shards plus the meta shard.
-        it.meets_goal(WaitGoal::Healthy) && it.shards.len() == 1 + shape.shards as usize
+        it.meets_goal(ClusterWaitGoal::Healthy) && it.shards.len() == 1 + shape.shards as usize
     })
     .await?;
-    Ok(StartedCluster { report, took: started.elapsed(), is_new })
+    Ok(DevClusterStartupReport { report, took: started.elapsed(), is_new })
 }
 
 async fn wait_until(
@@ -131,7 +134,7 @@ async fn wait_until(
 ) -> anyhow::Result<ClusterReport> {
     let probe = async || {
         let report = nodes.collect_report().await;
-        if met(&report) { Ok(report) } else { Err(report.unmet_conditions(WaitGoal::Healthy).join("; ")) }
+        if met(&report) { Ok(report) } else { Err(report.unmet_conditions(ClusterWaitGoal::Healthy).join("; ")) }
     };
     match nodes.wait_until(deadline, probe).await {
         Ok(report) => Ok(report),
@@ -148,7 +151,7 @@ async fn wait_until(
 
 pub(super) fn welcome_message(
     nodes: &DevCluster,
-    raised: &StartedCluster,
+    raised: &DevClusterStartupReport,
     place: &DevDirectory,
     access: &DevCredentials,
 ) -> String {

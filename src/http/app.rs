@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use steadfast_raft::service::Node;
 
-use super::capacity::HttpCapacity;
+use super::capacity::HttpResourceBudgets;
 use super::metrics::HttpMetrics;
 use crate::access::{Authenticator, ClientLogin};
 use crate::listener::{ConnectionState, DrainSignal};
@@ -19,14 +19,14 @@ pub(crate) struct HttpApp {
     pub(super) login: Option<Arc<ClientLogin>>,
     pub(super) authenticator: Arc<Authenticator>,
     pub(super) metrics: Arc<HttpMetrics>,
-    pub(super) capacity: Arc<HttpCapacity>,
+    pub(super) capacity: Arc<HttpResourceBudgets>,
     pub(super) tls: Option<TlsContext>,
     /// Passed in, because it is made from the routes, one of which serves it.
     pub(super) openapi: fn() -> Bytes,
 }
 
 #[derive(Debug)]
-pub(super) struct HttpCaller {
+pub(super) struct HttpConnectionContext {
     pub(super) client: Arc<ConnectionState>,
     /// Signals that the node is stopping or the client has half-closed.
     pub(super) draining: DrainSignal,

@@ -16,7 +16,7 @@ use steadfast_state::permissions::{AclCategory, CommandPermission, RequiredAcces
 use subtle::ConstantTimeEq;
 use tokio::time::Instant;
 
-use super::app::{HttpApp, HttpCaller};
+use super::app::{HttpApp, HttpConnectionContext};
 use super::body;
 use super::problem::ErrorCode;
 use super::response::{HttpHandlerResult, is_mutating, write_outcome_label};
@@ -31,7 +31,7 @@ struct AuditDetail(String);
 /// Authenticates a request. `None`: no login is required.
 pub(super) async fn authenticate(
     app: &HttpApp,
-    caller: &HttpCaller,
+    caller: &HttpConnectionContext,
     route: Option<&HttpRoute>,
     headers: &HeaderMap,
 ) -> Result<Option<Arc<ClientLogin>>, Box<Problem>> {
@@ -86,7 +86,7 @@ pub(super) fn add_basic_challenge(node: &Node, response: &mut Response) {
 /// Handles an admin route and records changes in the audit log.
 pub(super) async fn handle_admin_route(
     app: &HttpApp,
-    caller: &HttpCaller,
+    caller: &HttpConnectionContext,
     login: &ClientLogin,
     route: &HttpRoute,
     mut request: Request,
@@ -148,7 +148,7 @@ mod tests {
     use steadfast_raft::service::pubsub::notifications::NotifyFlags;
 
     use super::*;
-    use crate::access::edit::{AclChange, UserChange};
+    use crate::access::edit::{AclChange, AclUserEdit};
     use crate::access::tests::{CALLERS, allowed_callers, change_acl, check_permissions_doc, set_user_change};
     use crate::http::fixture::{HttpTestConnection, with_connection};
     use crate::http::router::respond;
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn every_route_is_allowed_or_refused_as_declared() {
+    fn every_http_route_enforces_its_declared_permissions() {
         with_connection(1, async |connection| {
             let mut table = Vec::new();
             for route in ROUTES {
@@ -197,7 +197,7 @@ mod tests {
             for key in ["a-secret", "app:1", "app:2", "b-secret", "other:1", "z-secret"] {
                 connection.request_text("admin", &format!("PUT /v1/kv/{key}"), "v").await;
             }
-            let roles = UserChange::Roles(["reader", "other"].map(str::to_owned).into());
+            let roles = AclUserEdit::Roles(["reader", "other"].map(str::to_owned).into());
             change_acl(&connection.app.authenticator, &connection.app.node, &set_user_change("reader", roles))
                 .await
                 .unwrap();
@@ -220,7 +220,7 @@ mod tests {
             ] {
                 assert_eq!(connection.send_request(Some("reader"), line, body).await.status(), 403, "{line}");
             }
-            let disabled = set_user_change("reader", UserChange::Enable(false));
+            let disabled = set_user_change("reader", AclUserEdit::Enable(false));
             change_acl(&connection.app.authenticator, &connection.app.node, &disabled).await.unwrap();
             let refused = connection.send_request(Some("reader"), "GET /v1/version", "").await;
             assert_eq!(refused.status(), 401);
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_reveal_no_forbidden_key_and_end_when_the_login_does() {
+    fn event_streams_reveal_no_forbidden_key_and_end_when_the_login_does() {
         /// Reads a stream up to a word, or to its end.
         async fn read_until(stream: &mut Response, word: &str) -> String {
             let mut text = String::new();

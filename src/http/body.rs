@@ -35,7 +35,7 @@ pub(super) type PolledFrame<E = axum::Error> = Poll<Option<Result<Frame<Bytes>, 
 
 /// A body lent to a handler. What the handler leaves unread comes back on drop.
 #[derive(Debug)]
-struct RecoverableBody<B> {
+struct LentRequestBody<B> {
     /// `None` once it has ended.
     body: Option<B>,
     is_begun: bool,
@@ -65,7 +65,7 @@ where
         if body.is_end_stream() {
             return Body::empty();
         }
-        Body::new(RecoverableBody { body: Some(body), is_begun: false, return_slot: Arc::clone(&self.0) })
+        Body::new(LentRequestBody { body: Some(body), is_begun: false, return_slot: Arc::clone(&self.0) })
     }
 
     /// Returns what came back, unless the handler has read it all.
@@ -96,7 +96,7 @@ impl<B: HttpBody<Data = Bytes> + Unpin> UnreadBody<B> {
     }
 }
 
-impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for RecoverableBody<B> {
+impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for LentRequestBody<B> {
     type Data = Bytes;
     type Error = B::Error;
 
@@ -120,7 +120,7 @@ impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for RecoverableBody<B> {
     }
 }
 
-impl<B> Drop for RecoverableBody<B> {
+impl<B> Drop for LentRequestBody<B> {
     fn drop(&mut self) {
         if let Some(body) = self.body.take() {
             let rest = UnreadBody { body, is_begun: self.is_begun };
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn size_limit_applies_while_chunks_are_read() {
+    async fn http_body_size_limit_applies_while_chunks_are_read() {
         assert_eq!(read_chunks(&[60, 40], false).await.map(|bytes| bytes.len()), Ok(100));
         let refused = Err((413, "too-large".to_owned()));
         assert_eq!(read_chunks(&[60, 41], false).await, refused);
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_needs_no_body_takes_an_empty_object() {
+    fn bodyless_http_routes_accept_only_an_empty_json_object() {
         let check = |body: &str| check_empty_body(body.as_bytes(), "").map_err(|problem| problem.status);
         assert_eq!(check("{}"), Ok(()));
         for bad in ["[]", "{", r#"{"node": 2}"#, "null"] {

@@ -33,7 +33,7 @@ const _: () = assert!(2 * (limits::CALL_ARGS_MAX + 2) < VALUES_MAX as usize);
 
 /// The budgets of the HTTP port.
 #[derive(Debug)]
-pub(super) struct HttpCapacity {
+pub(super) struct HttpResourceBudgets {
     pub(super) memory: ClientMemoryPools,
     pub(super) connections: Arc<ConnectionTable>,
     pub(super) responses: Arc<ResponseBudget>,
@@ -44,7 +44,7 @@ pub(super) struct HttpCapacity {
     pub(super) import_windows: Arc<Semaphore>,
 }
 
-impl HttpCapacity {
+impl HttpResourceBudgets {
     /// Sizes the budgets. `files` limits the descriptors of this port and of the node itself.
     pub(super) fn new(files: Option<u64>, memory: ClientMemoryPools) -> Arc<Self> {
         // With a very low limit, each gets half.
@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn connection_limit_leaves_descriptors_for_the_node() {
         let connections_max =
-            |files| HttpCapacity::new(files, ClientMemoryPools::new(None)).connections.connections_max;
+            |files| HttpResourceBudgets::new(files, ClientMemoryPools::new(None)).connections.connections_max;
         assert_eq!(connections_max(None), CONNECTIONS_MAX);
         assert_eq!(connections_max(Some(1 << 20)), CONNECTIONS_MAX);
         assert_eq!(connections_max(Some(4_096)), 4_096 - 512 - SPARE_CONNECTIONS);
@@ -114,7 +114,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn concurrent_page_reads_are_limited_with_a_bounded_wait() {
-        let capacity = HttpCapacity::new(None, ClientMemoryPools::new(None));
+        let capacity = HttpResourceBudgets::new(None, ClientMemoryPools::new(None));
         let mut turns = Vec::new();
         for _ in 0..PAGES_MAX {
             turns.push(capacity.acquire_page_permit().await.expect("nobody reads yet"));
@@ -132,7 +132,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn large_read_waits_for_memory_and_disconnects_no_active_reader() {
-        let capacity = HttpCapacity::new(None, ClientMemoryPools::new(Some(256 << 20)));
+        let capacity = HttpResourceBudgets::new(None, ClientMemoryPools::new(Some(256 << 20)));
         let table = &capacity.connections;
         let enter = async || table.register([127, 0, 0, 1].into(), table.acquire_permit().await);
         let readers = [enter().await, enter().await, enter().await];

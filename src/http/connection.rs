@@ -28,14 +28,14 @@ use tokio::io::join;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::app::{CachedLogin, HttpApp, HttpCaller};
+use super::app::{CachedLogin, HttpApp, HttpConnectionContext};
 use super::body::{PolledFrame, UnreadBodySlot};
 use super::capacity::SMALL_RESPONSE_BYTES;
 use super::head::{BUFFER_BYTES_MAX, HEAD_TIMEOUT};
 use super::router::respond;
 use crate::listener::{
-    AcceptedSocket, ClientProtocol, ConnectionSlot, ConnectionState, ConnectionTable, DrainSignal, SharedReader,
-    ShutdownPhase, TimeoutWriter, drain_before_close,
+    AcceptedSocket, ClientProtocolServer, ConnectionSlot, ConnectionState, ConnectionTable, DrainSignal,
+    SharedSocketReadHalf, ShutdownPhase, TimeoutWriter, drain_before_close,
 };
 use crate::tls::MaybeTlsStream;
 
@@ -57,7 +57,7 @@ struct TrackedResponseBody {
     client: Arc<ConnectionState>,
 }
 
-impl ClientProtocol for HttpApp {
+impl ClientProtocolServer for HttpApp {
     const NAME: &str = "HTTP";
 
     fn connections(&self) -> &Arc<ConnectionTable> {
@@ -83,11 +83,11 @@ async fn serve_requests(
     slot: &ConnectionSlot,
 ) {
     let (read_half, write_half) = stream.into_split();
-    let reader = SharedReader::new(read_half);
+    let reader = SharedSocketReadHalf::new(read_half);
     let io = TokioIo::new(join(reader.clone(), TimeoutWriter::new(write_half)));
     let draining = DrainSignal::new(phase.clone(), Some(reader.clone()));
     let stopping = DrainSignal::new(phase.clone(), None);
-    let caller = &Arc::new(HttpCaller {
+    let caller = &Arc::new(HttpConnectionContext {
         client: Arc::clone(slot),
         draining,
         stopping,
@@ -153,7 +153,7 @@ fn http1_builder() -> http1::Builder {
 }
 
 /// Waits until the client has certainly given up.
-async fn wait_for_disconnect(reader: &SharedReader) {
+async fn wait_for_disconnect(reader: &SharedSocketReadHalf) {
     sleep(HALF_CLOSE_TIMEOUT).await;
     reader.wait_for_eof().await;
     sleep(HALF_CLOSE_TIMEOUT).await;
@@ -228,11 +228,11 @@ mod tests {
     use http_body_util::BodyExt;
 
     use super::*;
-    use crate::http::capacity::HttpCapacity;
+    use crate::http::capacity::HttpResourceBudgets;
 
     #[tokio::test]
     async fn a_large_response_is_written_in_chunks() {
-        let capacity = HttpCapacity::new(None, crate::memory::ClientMemoryPools::new(None));
+        let capacity = HttpResourceBudgets::new(None, crate::memory::ClientMemoryPools::new(None));
         let slot =
             capacity.connections.register(IpAddr::from([127, 0, 0, 1]), capacity.connections.acquire_permit().await);
         for length in [0, 1, BUFFER_BYTES_MAX, BUFFER_BYTES_MAX + 1, 1 << 20] {

@@ -8,7 +8,7 @@ use axum::response::Response;
 use http_body_util::BodyExt;
 use tokio::sync::watch;
 
-use super::app::{CachedLogin, HttpApp, HttpCaller};
+use super::app::{CachedLogin, HttpApp, HttpConnectionContext};
 use super::router::respond;
 use crate::access::tests::run_with_users;
 use crate::listener::DrainSignal;
@@ -17,7 +17,7 @@ use crate::memory::ClientMemoryPools;
 /// One connection, on which each request may be of another user, as behind a proxy.
 pub(super) struct HttpTestConnection {
     pub(super) app: Arc<HttpApp>,
-    pub(super) caller: Arc<HttpCaller>,
+    pub(super) caller: Arc<HttpConnectionContext>,
 }
 
 pub(super) fn with_connection(shards: u32, test: impl AsyncFnOnce(&HttpTestConnection)) {
@@ -26,7 +26,7 @@ pub(super) fn with_connection(shards: u32, test: impl AsyncFnOnce(&HttpTestConne
         let (connections, phase) = (&app.capacity.connections, watch::Sender::default());
         let slot = connections.register([127, 0, 0, 1].into(), connections.acquire_permit().await);
         let draining = DrainSignal::new(phase.subscribe(), None);
-        let caller = HttpCaller {
+        let caller = HttpConnectionContext {
             client: Arc::clone(&slot),
             stopping: draining.clone(),
             draining,

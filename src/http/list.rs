@@ -28,7 +28,7 @@ use steadfast_raft::node::api::{
 };
 use tokio::time::Instant;
 
-use super::app::{HttpApp, HttpCaller};
+use super::app::{HttpApp, HttpConnectionContext};
 use super::kv::{self, ops};
 use super::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
 use super::query::{QueryParam, QueryParams, conflicting_params_error};
@@ -48,7 +48,7 @@ const KNOWN_PARAMETERS: [QueryParam; 8] = [
 ];
 const CONSISTENCY: HeaderName = HeaderName::from_static(header::CONSISTENCY);
 
-pub(super) async fn handle_list(app: &HttpApp, _: &HttpCaller, request: Request) -> HttpHandlerResult {
+pub(super) async fn handle_list(app: &HttpApp, _: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
     let (HttpApp { node, capacity, .. }, started) = (app, Instant::now());
     let cluster = node.cluster_id().unwrap_or_default();
     let (scan, timeout) = parse_list_request(request.uri(), request.headers(), cluster)?;
@@ -189,7 +189,7 @@ impl KeyListCursor {
 mod tests {
     use steadfast_cli::api::key::to_key64;
     use steadfast_cli::api::problem::{Outcome, Retry};
-    use steadfast_codec::types::{MapEpoch, Revision, ShardId, TtlMs, Value};
+    use steadfast_codec::types::{Revision, ShardId, SlotMapEpoch, TtlMs, Value};
     use steadfast_raft::node::api::UnknownOutcomeCause;
 
     use super::*;
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn list_parameters_are_parsed_or_refused() {
+    fn key_listing_parameters_are_parsed_or_refused() {
         assert_eq!(parse_target("/v1/kv"), Ok(expected_scan(b"", b"")));
         assert_eq!(parse_target("/v1/kv?prefix=cart%2F&start=cart/5"), Ok(expected_scan(b"cart/5", b"cart/")));
         assert_eq!(parse_target("/v1/kv?prefix64=_w&start64=_w"), Ok(expected_scan(b"\xff", b"\xff")));
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_is_valid_only_in_its_own_cluster() {
+    fn key_listing_cursor_of_another_cluster_is_refused() {
         let last = Bytes::from_static(b"a\xff");
         let text = KeyListCursor { cluster: CLUSTER, last: last.clone() }.to_text();
         assert_eq!(parse_target(&format!("/v1/kv?cursor={text}")), Ok(expected_scan(b"a\xff\0", b"")));
@@ -251,11 +251,11 @@ mod tests {
     }
 
     #[test]
-    fn failed_list_has_no_unknown_outcome() {
+    fn key_listing_errors_map_to_not_applied_and_safe_to_retry() {
         let status = LocalClusterStatus {
             member: None,
             stopping: false,
-            map_version: MapEpoch(0),
+            map_version: SlotMapEpoch(0),
             paused: false,
             nodes: vec![],
             shards: vec![],
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_is_full_ends_after_its_last_key() {
+    fn full_key_listing_page_has_a_cursor_at_its_last_key() {
         // Each takes six bytes in JSON.
         let value = || Some(vec![1; 1 << 20]);
         let keys = vec![listed_key(b"a", value()), listed_key(b"b", value()), listed_key(b"c", None)];

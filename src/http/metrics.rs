@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_methods_share_one_label() {
+    fn unknown_http_methods_share_one_metrics_label() {
         assert_eq!(method_label(&"BREW".parse().expect("a method")), "other");
     }
 

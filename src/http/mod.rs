@@ -28,7 +28,7 @@ use steadfast_raft::service::Node;
 
 pub(crate) use self::app::HttpApp;
 pub(crate) use self::capacity::FILES_WANTED;
-use self::capacity::HttpCapacity;
+use self::capacity::HttpResourceBudgets;
 use self::metrics::HttpMetrics;
 use crate::access::Authenticator;
 use crate::memory::ClientMemoryPools;
@@ -68,7 +68,7 @@ impl HttpApp {
         files: Option<u64>,
         memory: ClientMemoryPools,
     ) -> Self {
-        let (metrics, capacity) = (Arc::new(HttpMetrics::new()), HttpCapacity::new(files, memory));
+        let (metrics, capacity) = (Arc::new(HttpMetrics::new()), HttpResourceBudgets::new(files, memory));
         Self { node, login: None, authenticator, metrics, capacity, tls, openapi: openapi::openapi_document }
     }
 }

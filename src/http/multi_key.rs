@@ -27,7 +27,7 @@ use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{KeyCommand, WriteRequest};
 use tokio::time::Instant;
 
-use super::app::{HttpApp, HttpCaller};
+use super::app::{HttpApp, HttpConnectionContext};
 use super::kv::ops::{self, ParsedOp};
 use super::problem::{self, ErrorCode, ReadOrWrite, request_error_to_problem};
 use super::query::{QueryParam, QueryParams};
@@ -48,7 +48,7 @@ const BATCH_EXAMPLE: &str = "send {\"ops\": [{\"put\": {\"key\": \"a\", \"value\
 const FAILED: HeaderName = HeaderName::from_static(header::BATCH_FAILED);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct MultiKeyParams {
+struct MultiKeyExecutionOptions {
     timeout: Duration,
     route: ForwardingMode,
     consistency: ReadConsistency,
@@ -56,7 +56,7 @@ struct MultiKeyParams {
 
 /// A response's budget for values.
 #[derive(Debug)]
-struct ValueBudget {
+struct ResponseValueBudget {
     /// Of [`VALUES_BYTES_MAX`].
     left: AtomicUsize,
     /// Its share of the global budget.
@@ -73,7 +73,7 @@ pub(super) enum MultiKeyRequestKind {
 /// Reads many keys, or executes many operations.
 pub(super) async fn serve_multi_key(
     app: &HttpApp,
-    _: &HttpCaller,
+    _: &HttpConnectionContext,
     request: Request,
     kind: MultiKeyRequestKind,
 ) -> HttpHandlerResult {
@@ -88,11 +88,15 @@ pub(super) async fn serve_multi_key(
         }
         MultiKeyRequestKind::Batch => parse_batch_ops(&body)?,
     };
-    let values = ValueBudget::new(app.capacity.responses.reserve_values());
+    let values = ResponseValueBudget::new(app.capacity.responses.reserve_values());
     Ok(execute_all(&app.node.with_forwarding(asked.route), typed, asked.consistency, deadline, &values).await)
 }
 
-fn parse_params(uri: &Uri, headers: &HeaderMap, kind: MultiKeyRequestKind) -> Result<MultiKeyParams, Box<Problem>> {
+fn parse_params(
+    uri: &Uri,
+    headers: &HeaderMap,
+    kind: MultiKeyRequestKind,
+) -> Result<MultiKeyExecutionOptions, Box<Problem>> {
     let example = kind.example_body();
     auth::check_origin(headers)?;
     body::require_json_type(headers, example)?;
@@ -112,7 +116,7 @@ fn parse_params(uri: &Uri, headers: &HeaderMap, kind: MultiKeyRequestKind) -> Re
     let timeout = query.timeout(default)?;
     let consistency = kv::parse_consistency(&query)?;
     body::check_length(headers, BODY_BYTES_MAX)?;
-    Ok(MultiKeyParams { timeout, route, consistency })
+    Ok(MultiKeyExecutionOptions { timeout, route, consistency })
 }
 
 fn parse_mget_keys(bytes: &[u8]) -> Result<Vec<Key>, Box<Problem>> {
@@ -156,7 +160,7 @@ async fn execute_all(
     typed: Vec<ParsedOp>,
     consistency: ReadConsistency,
     deadline: Instant,
-    values: &ValueBudget,
+    values: &ResponseValueBudget,
 ) -> Response {
     let count = typed.len();
     let mut slots: BTreeMap<Option<Slot>, Vec<(usize, ParsedOp)>> = BTreeMap::new();
@@ -183,7 +187,7 @@ async fn execute_all(
     response
 }
 
-impl ValueBudget {
+impl ResponseValueBudget {
     fn new(reservation: ResponseReservation) -> Self {
         Self { left: AtomicUsize::new(VALUES_BYTES_MAX), reservation }
     }
@@ -218,7 +222,7 @@ async fn execute_item(
     (command, predicate): ParsedOp,
     consistency: ReadConsistency,
     deadline: Instant,
-    values: &ValueBudget,
+    values: &ResponseValueBudget,
 ) -> Item {
     if let KeyCommand::Get(key) = command {
         if values.is_exhausted() {
@@ -236,7 +240,7 @@ async fn execute_item(
 }
 
 /// Returns what a read found, if it fits the response.
-fn read_item(read: &ShardResponse<Option<FoundKey>>, values: &ValueBudget) -> Item {
+fn read_item(read: &ShardResponse<Option<FoundKey>>, values: &ResponseValueBudget) -> Item {
     let Some(found) = &read.body else {
         return applied_item(404, &read.header, OpResult::Get(GetResult::default()));
     };
@@ -254,7 +258,7 @@ fn read_item(read: &ShardResponse<Option<FoundKey>>, values: &ValueBudget) -> It
 
 /// Marks the response as full. Later, smaller values are refused too, so the result does not depend
 /// on which item was faster.
-fn over_budget_item(values: &ValueBudget) -> Item {
+fn over_budget_item(values: &ResponseValueBudget) -> Item {
     values.exhaust();
     let detail = "the response reached its size limit; request this key again";
     problem_item(&ErrorCode::ResponseFull.with_detail(detail))
@@ -316,7 +320,7 @@ mod tests {
     use axum::http::HeaderValue;
 
     use super::*;
-    use crate::http::capacity::HttpCapacity;
+    use crate::http::capacity::HttpResourceBudgets;
 
     #[track_caller]
     fn assert_refused<T: std::fmt::Debug>(result: Result<T, Box<Problem>>, status: u16, code: &str) {
@@ -331,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_text_or_base64() {
+    fn mget_keys_parse_as_text_or_base64() {
         assert_eq!(parse_mget_keys(br#"{"keys": ["a", "b/c", "a"]}"#), Ok(test_keys(&[b"a", b"b/c", b"a"])));
         assert_eq!(parse_mget_keys(br#"{"keys64": ["_w"]}"#), Ok(test_keys(&[b"\xff"])));
         assert_refused(parse_mget_keys(br#"{"keys": ["a"], "keys64": ["YQ"]}"#), 400, "bad-json");
@@ -342,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_items_is_bounded() {
+    fn mget_and_batch_refuse_too_many_items() {
         let list = |count| format!("{{\"keys\": [{}]}}", vec!["\"a\""; count].join(","));
         assert_eq!(parse_mget_keys(list(1_000).as_bytes()).expect("a thousand").len(), 1_000);
         assert_refused(parse_mget_keys(list(1_001).as_bytes()), 422, "too-many-items");
@@ -353,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_their_position() {
+    fn mget_and_batch_parse_errors_name_the_items_position() {
         let problem = parse_batch_ops(br#"{"ops": [{"get": {"key": "a"}}, {"put": {"key": "a"}}]}"#);
         let problem = problem.expect_err("no value");
         assert!(problem.detail.starts_with("ops[1].put: "), "{}", problem.detail);
@@ -362,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_and_parameters_are_checked() {
+    fn mget_and_batch_headers_and_parameters_are_parsed_or_refused() {
         let json =
             HeaderMap::from_iter([(axum::http::header::CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
         let read = parse_params;
@@ -383,9 +387,9 @@ mod tests {
     }
 
     #[test]
-    fn value_budget_is_spent_once() {
-        let values = ValueBudget::new(
-            HttpCapacity::new(None, crate::memory::ClientMemoryPools::new(None)).responses.reserve_values(),
+    fn multi_key_response_budget_refuses_bytes_beyond_its_limit() {
+        let values = ResponseValueBudget::new(
+            HttpResourceBudgets::new(None, crate::memory::ClientMemoryPools::new(None)).responses.reserve_values(),
         );
         assert!(values.try_take(VALUES_BYTES_MAX - 4));
         assert!(!values.try_take(5));

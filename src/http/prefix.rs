@@ -11,7 +11,7 @@ use steadfast_codec::limits;
 use steadfast_raft::service::call::{DeletePrefixError, DeletePrefixResult};
 use tokio::time::Instant;
 
-use super::app::{HttpApp, HttpCaller};
+use super::app::{HttpApp, HttpConnectionContext};
 use super::kv::ops;
 use super::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
 use super::query::{QueryParam, QueryParams};
@@ -24,7 +24,11 @@ const BODY_BYTES_MAX: usize = 8 * limits::KEY_BYTES_MAX;
 
 const EXAMPLE: &str = "send {\"prefix\": \"cart/\"} as application/json";
 
-pub(super) async fn handle_delete_prefix(app: &HttpApp, caller: &HttpCaller, request: Request) -> HttpHandlerResult {
+pub(super) async fn handle_delete_prefix(
+    app: &HttpApp,
+    caller: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;

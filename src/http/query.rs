@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_decoded_and_found_by_name() {
+    fn query_parameters_are_decoded_and_found_by_name() {
         let uri: Uri = "/x?&ttl=%36%30s&&timeout=1s&".parse().expect("a target");
         let query = parse_query(&uri, &[QueryParam::Ttl, QueryParam::Timeout]).expect("both are known");
         assert_eq!(query.get(QueryParam::Ttl), Some("60s"));
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plus_is_a_space_and_an_escaped_one_a_plus() {
+    fn query_decodes_plus_as_space_and_escaped_plus_as_plus() {
         let uri: Uri = "/x?prefix=two+w%2Bo%20r%2520".parse().expect("a target");
         let query = parse_query(&uri, &[QueryParam::Prefix]).expect("known");
         assert_eq!(query.get(QueryParam::Prefix), Some("two w+o r%20"));
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parameter_without_value_has_an_empty_one() {
+    fn query_parameter_without_a_value_parses_as_empty() {
         let uri: Uri = "/x?ttl".parse().expect("a target");
         assert_eq!(parse_query(&uri, &[QueryParam::Ttl]).expect("known").get(QueryParam::Ttl), Some(""));
     }

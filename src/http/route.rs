@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use steadfast_state::permissions::RequiredAccess;
 
-use super::app::{HttpApp, HttpCaller};
+use super::app::{HttpApp, HttpConnectionContext};
 use super::query::QueryParams;
 use super::response::HttpHandlerResult;
 
@@ -15,8 +15,8 @@ pub(super) enum RouteHandler {
     /// Returns node-local state. It takes no parameters.
     View(fn(&HttpApp) -> HttpHandlerResult),
     /// Reads the request's head, and never waits.
-    Immediate(fn(&HttpApp, &HttpCaller, &Request) -> HttpHandlerResult),
-    Call(for<'a> fn(&'a HttpApp, &'a HttpCaller, Request) -> BoxFuture<'a, HttpHandlerResult>),
+    Immediate(fn(&HttpApp, &HttpConnectionContext, &Request) -> HttpHandlerResult),
+    Call(for<'a> fn(&'a HttpApp, &'a HttpConnectionContext, Request) -> BoxFuture<'a, HttpHandlerResult>),
 }
 
 /// The body of a request or a response.
@@ -119,7 +119,12 @@ impl HttpRoute {
             || self.method == "GET" && (*method == Method::HEAD || self.is_public() && *method == Method::OPTIONS)
     }
 
-    pub(super) async fn call_handler(&self, app: &HttpApp, caller: &HttpCaller, request: Request) -> HttpHandlerResult {
+    pub(super) async fn call_handler(
+        &self,
+        app: &HttpApp,
+        caller: &HttpConnectionContext,
+        request: Request,
+    ) -> HttpHandlerResult {
         match self.handler {
             RouteHandler::View(show) => {
                 // Load balancers add arbitrary parameters to probes.

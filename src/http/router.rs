@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use tower::{ServiceExt, service_fn};
 use tracing::Instrument;
 
-use super::app::{HttpApp, HttpCaller};
+use super::app::{HttpApp, HttpConnectionContext};
 use super::events::SseReconnect;
 use super::problem::{self, ErrorCode};
 use super::response::{HttpHandlerResult, is_mutating, write_outcome_label};
@@ -46,7 +46,7 @@ static ROUTER: LazyLock<Router> = LazyLock::new(build_router);
 struct PathRoutes(Option<&'static str>);
 
 /// Answers one request, whatever happens.
-pub(super) async fn respond(app: &Arc<HttpApp>, caller: &Arc<HttpCaller>, mut request: Request) -> Response {
+pub(super) async fn respond(app: &Arc<HttpApp>, caller: &Arc<HttpConnectionContext>, mut request: Request) -> Response {
     // The hot path skips the router, which would copy the key and box the future.
     if request.uri().path().starts_with("/v1/kv/") {
         return dispatch_and_measure(PathRoutes(Some(GET_KEY.path)), app, caller, request).await;
@@ -59,7 +59,7 @@ pub(super) async fn respond(app: &Arc<HttpApp>, caller: &Arc<HttpCaller>, mut re
 fn build_router() -> Router {
     let service = |resource: PathRoutes| {
         service_fn(move |mut request: Request| async move {
-            let (app, caller): (Arc<HttpApp>, Arc<HttpCaller>) =
+            let (app, caller): (Arc<HttpApp>, Arc<HttpConnectionContext>) =
                 request.extensions_mut().remove().expect("`respond` has inserted them");
             let resource = resource.reject_empty_parameter(request.uri().path());
             Ok::<_, Infallible>(dispatch_and_measure(resource, &app, &caller, request).await)
@@ -130,7 +130,12 @@ impl PathRoutes {
 }
 
 /// Handles and measures a request, and renders its problem or its panic.
-async fn dispatch_and_measure(resource: PathRoutes, app: &HttpApp, caller: &HttpCaller, request: Request) -> Response {
+async fn dispatch_and_measure(
+    resource: PathRoutes,
+    app: &HttpApp,
+    caller: &HttpConnectionContext,
+    request: Request,
+) -> Response {
     let started = Instant::now();
     let method = request.method().clone();
     let route = resource.find_route(&method, request.uri());
@@ -174,7 +179,7 @@ async fn dispatch_and_measure(resource: PathRoutes, app: &HttpApp, caller: &Http
 
 async fn authorize_and_dispatch(
     app: &HttpApp,
-    caller: &HttpCaller,
+    caller: &HttpConnectionContext,
     resource: PathRoutes,
     route: Option<&HttpRoute>,
     mut request: Request,
@@ -245,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timing_is_in_milliseconds_with_three_decimals() {
+    fn server_timing_header_has_milliseconds_with_three_decimals() {
         for (us, text) in [(0, "0.000"), (1_234, "1.234"), (30_000_050, "30000.050")] {
             assert_eq!(server_timing_header(Duration::from_micros(us), None), format!("total;dur={text}"));
         }
@@ -267,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_find_their_route_and_label() {
+    fn http_requests_match_their_route_and_metrics_label() {
         with_connection(1, async |connection| {
             let metrics = &connection.app.metrics;
             let count = |label: &str| {

@@ -20,7 +20,7 @@ use steadfast_codec::limits;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::body::PolledFrame;
-use super::capacity::{HttpCapacity, VALUES_MAX};
+use super::capacity::{HttpResourceBudgets, VALUES_MAX};
 use super::problem::ErrorCode;
 use super::route::{BodyKind, HttpRoute};
 use crate::memory::{PERMIT_BYTES, REQUEST_BYTES_MAX};
@@ -70,7 +70,7 @@ struct JsonValueCounter {
 impl BodyReservation {
     /// Makes a body reserve memory, unless it is known to be small. An unknown length counts as the
     /// route's maximum.
-    pub(super) fn meter_body(body: &mut Body, route: &HttpRoute, capacity: &HttpCapacity) -> Option<Self> {
+    pub(super) fn meter_body(body: &mut Body, route: &HttpRoute, capacity: &HttpResourceBudgets) -> Option<Self> {
         let (bytes_max, is_json) = match route.body {
             BodyKind::Bytes => (limits::VALUE_BYTES_MAX as u64, false),
             BodyKind::Json(_) => (REQUEST_BYTES_MAX, true),
@@ -196,7 +196,7 @@ mod tests {
 
     /// Reads a body as a route does. Returns what it holds, or the status that refuses it.
     async fn read_metered(
-        capacity: &HttpCapacity,
+        capacity: &HttpResourceBudgets,
         route: &str,
         mut body: Body,
     ) -> Result<Option<BodyReservation>, u16> {
@@ -218,7 +218,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn large_bodies_wait_for_memory_and_small_ones_do_not() {
-        let capacity = &HttpCapacity::new(None, ClientMemoryPools::new(Some(256 << 20)));
+        let capacity = &HttpResourceBudgets::new(None, ClientMemoryPools::new(Some(256 << 20)));
         let mut held = Vec::new();
         for body in [zero_body(8 << 20, false), zero_body(100_000, true)] {
             held.push(read_metered(capacity, "batch", body).await.unwrap());
@@ -235,7 +235,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn short_bodies_with_many_values_wait_for_memory() {
-        let capacity = &HttpCapacity::new(None, ClientMemoryPools::new(Some(256 << 20)));
+        let capacity = &HttpResourceBudgets::new(None, ClientMemoryPools::new(Some(256 << 20)));
         let mut held = Vec::new();
         for _ in 0..capacity.json_values.available_permits() / 4_096 {
             held.push(read_metered(capacity, "command", number_array_body(4_096)).await.unwrap());
@@ -247,8 +247,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn too_many_values_are_refused_unparsed() {
-        let capacity = &HttpCapacity::new(None, ClientMemoryPools::new(None));
+    async fn json_body_with_too_many_values_is_refused_before_parsing() {
+        let capacity = &HttpResourceBudgets::new(None, ClientMemoryPools::new(None));
         for (route, status) in [("mget", 422), ("batch", 422), ("transact", 422), ("command", 400)] {
             assert_eq!(read_metered(capacity, route, number_array_body(VALUES_MAX + 1)).await.err(), Some(status));
         }

@@ -24,7 +24,7 @@ const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(20)).with_retries(3);
 
 /// What is spoken on a port.
-pub(crate) trait ClientProtocol: Send + Sync + 'static {
+pub(crate) trait ClientProtocolServer: Send + Sync + 'static {
     /// Its name in messages.
     const NAME: &str;
 
@@ -37,7 +37,7 @@ pub(crate) trait ClientProtocol: Send + Sync + 'static {
         slot: ConnectionSlot,
     ) -> impl Future<Output = ()> + Send + 'static;
 
-    /// Called at shutdown, after the last call of [`ClientProtocol::serve`].
+    /// Called at shutdown, after the last call of [`ClientProtocolServer::serve`].
     fn begin_draining(&self) {}
 }
 
@@ -98,7 +98,7 @@ impl AcceptedSocket {
 
 impl ClientListener {
     /// Starts to serve a protocol, spreading its connections over `threads`.
-    pub(crate) fn start<P: ClientProtocol>(
+    pub(crate) fn start<P: ClientProtocolServer>(
         socket: TcpListener,
         protocol: P,
         tls: Option<TlsContext>,
@@ -139,7 +139,7 @@ impl ClientListener {
     }
 }
 
-impl<P: ClientProtocol> Acceptor<P> {
+impl<P: ClientProtocolServer> Acceptor<P> {
     async fn run(mut self, socket: TcpListener) {
         let mut phase = self.phase.clone();
         loop {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::memory::{MemoryPool, PERMIT_BYTES};
+use crate::memory::{PERMIT_BYTES, RequestMemorySemaphore};
 
 /// Bytes of each budget that a connection holds without a reservation.
 pub(crate) const SMALL_BYTES: usize = 16 << 10;
@@ -31,7 +31,7 @@ pub(crate) const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A pool, with its overflow permits.
 #[derive(Debug)]
 pub(crate) struct ClientMemoryBudget {
-    pub(crate) pool: MemoryPool,
+    pub(crate) pool: RequestMemorySemaphore,
     overflow_permits: Arc<Semaphore>,
     waiting: AtomicUsize,
 }
@@ -49,7 +49,7 @@ pub(crate) struct MemoryReservation {
 pub(crate) struct SlowClientTimeBudget(Duration);
 
 impl ClientMemoryBudget {
-    pub(crate) fn new(pool: &MemoryPool, overflow_permits: usize) -> Arc<Self> {
+    pub(crate) fn new(pool: &RequestMemorySemaphore, overflow_permits: usize) -> Arc<Self> {
         let overflow_permits = Arc::new(Semaphore::new(overflow_permits.min(OVERFLOWS_MAX)));
         Arc::new(Self { pool: pool.clone(), overflow_permits, waiting: AtomicUsize::new(0) })
     }

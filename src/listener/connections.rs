@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn waiting_client_gets_an_idle_clients_slot() {
+    async fn at_the_connection_limit_a_new_client_gets_an_idle_ones_slot() {
         let table = three_client_table();
         let mut connections = Vec::new();
         for _ in 0..SPARE_CONNECTIONS + 3 {
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn port_that_rejects_has_no_spare_slots_and_evicts_nobody() {
+    async fn reject_policy_at_the_connection_limit_evicts_no_idle_client() {
         let table =
             ConnectionTable::new(Some(2), &ClientMemoryPools::new(None), ConnectionLimitPolicy::Reject(b"full"));
         let connections = [register_connection(&table).await, register_connection(&table).await];

@@ -11,7 +11,7 @@ use std::future::pending;
 
 use tokio::sync::watch;
 
-use super::socket::SharedReader;
+use super::socket::SharedSocketReadHalf;
 
 /// How far a listener has come in shutting down.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,7 +30,7 @@ pub(crate) enum ShutdownPhase {
 #[derive(Clone, Debug)]
 pub(crate) struct DrainSignal {
     phase: watch::Receiver<ShutdownPhase>,
-    reader: Option<SharedReader>,
+    reader: Option<SharedSocketReadHalf>,
 }
 
 impl ShutdownPhase {
@@ -43,7 +43,7 @@ impl ShutdownPhase {
 
 impl DrainSignal {
     /// Fires when the listener drains or, given a reader, when the client half-closes.
-    pub(crate) fn new(phase: watch::Receiver<ShutdownPhase>, reader: Option<SharedReader>) -> Self {
+    pub(crate) fn new(phase: watch::Receiver<ShutdownPhase>, reader: Option<SharedSocketReadHalf>) -> Self {
         Self { phase, reader }
     }
 

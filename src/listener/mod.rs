@@ -1,7 +1,7 @@
 //! What the client ports of all protocols share, from `accept` to close.
 //!
 //! ```text
-//!   accept       the accept loop, socket options, TLS and shutdown, for a `ClientProtocol`
+//!   accept       the accept loop, socket options, TLS and shutdown, for a `ClientProtocolServer`
 //!   connections  the connection limit, and the eviction of idle and stalled clients
 //!   responses    the budget for large responses that clients have not read yet
 //!   budget       memory that connections wait for, and how slow its holders may be
@@ -16,7 +16,7 @@ mod draining;
 mod responses;
 mod socket;
 
-pub(crate) use accept::{AcceptedSocket, ClientListener, ClientProtocol};
+pub(crate) use accept::{AcceptedSocket, ClientListener, ClientProtocolServer};
 pub(crate) use budget::{
     ClientMemoryBudget, MemoryReservation, SMALL_BYTES, STALL_CHECK_INTERVAL, SlowClientTimeBudget,
 };
@@ -26,5 +26,5 @@ pub(crate) use connections::{
 pub(crate) use draining::{DrainSignal, ShutdownPhase};
 pub(crate) use responses::{ResponseBudget, ResponseReservation};
 pub(crate) use socket::{
-    READ_BYTES, SharedReader, TimeoutWriter, WRITE_TIMEOUT, drain_before_close, read_via_shared_buffer,
+    READ_BYTES, SharedSocketReadHalf, TimeoutWriter, WRITE_TIMEOUT, drain_before_close, read_via_shared_buffer,
 };

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pages_shrink_while_responses_are_unsent() {
+    async fn key_listing_pages_shrink_while_unsent_responses_hold_memory() {
         let budget = unlimited_budget();
         let pages: Vec<_> = (0..1_000).map(|_| budget.reserve_page()).collect();
         let bytes: Vec<_> = pages.iter().map(|page| page.bytes() as usize).collect();

@@ -64,7 +64,7 @@ pub(crate) struct TimeoutWriter<W> {
 
 /// The read half, shared by its clones.
 #[derive(Clone, Debug)]
-pub(crate) struct SharedReader(Arc<Mutex<MaybeTlsReadHalf>>);
+pub(crate) struct SharedSocketReadHalf(Arc<Mutex<MaybeTlsReadHalf>>);
 
 impl<W> TimeoutWriter<W> {
     pub(crate) fn new(stream: W) -> Self {
@@ -116,7 +116,7 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for TimeoutWriter<W> {
     }
 }
 
-impl SharedReader {
+impl SharedSocketReadHalf {
     pub(crate) fn new(stream: MaybeTlsReadHalf) -> Self {
         Self(Arc::new(Mutex::new(stream)))
     }
@@ -138,7 +138,7 @@ impl SharedReader {
     }
 }
 
-impl AsyncRead for SharedReader {
+impl AsyncRead for SharedSocketReadHalf {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut *self.lock()).poll_read(context, buffer)
     }
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn connection_is_drained_until_closed_silent_or_too_long() {
+    async fn lingering_close_reads_until_eof_silence_or_a_time_limit() {
         for (pause_ms, pieces, closes, tenths) in
             [(900, 5, true, 45), (900, 5, false, 46), (1_100, 5, true, 10), (500, 99, false, 300)]
         {

@@ -32,7 +32,7 @@ pub(super) struct PipelinedCall {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct BatchSender<'a> {
+pub(super) struct RespShardBatchExecutor<'a> {
     pub(super) client: &'a RedisClientInfo,
     /// The node, acting for its user.
     pub(super) node: &'a Node,
@@ -120,8 +120,12 @@ impl ShardBatch {
         last_write.map_or_else(Vec::new, |at| self.commands.split_off(at + 1))
     }
 
-    pub(super) async fn execute(mut self, port: &RedisPortState, sender: BatchSender<'_>) -> (Self, ShardBatchOutcome) {
-        let BatchSender { client, node, consistency } = sender;
+    pub(super) async fn execute(
+        mut self,
+        port: &RedisPortState,
+        sender: RespShardBatchExecutor<'_>,
+    ) -> (Self, ShardBatchOutcome) {
+        let RespShardBatchExecutor { client, node, consistency } = sender;
         let has_overflow = !self.commands[0].overflow.is_empty();
         let is_logged = self.has_writes() || has_overflow;
         // They are lent, and put back below.

@@ -35,7 +35,7 @@ const COMMAND_HEADROOM_BYTES: usize = 256 << 10;
 pub(super) const CLIENT_REPLIES_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Debug)]
-pub(super) struct RedisCapacity {
+pub(super) struct RedisPortMemoryBudgets {
     commands: Arc<ClientMemoryBudget>,
     replies: Arc<ClientMemoryBudget>,
     parked: Arc<ClientMemoryBudget>,
@@ -47,7 +47,7 @@ pub(super) struct RedisCapacity {
 /// A connection's reservations. Dropping it releases them and unregisters the client.
 #[derive(Debug)]
 pub(super) struct ConnectionMemory {
-    capacity: Arc<RedisCapacity>,
+    capacity: Arc<RedisPortMemoryBudgets>,
     clients: Arc<RedisClientRegistry>,
     client: Arc<RedisClientInfo>,
     commands: MemoryReservation,
@@ -62,7 +62,7 @@ pub(super) struct ConnectionMemory {
     stall_allowance: SlowClientTimeBudget,
 }
 
-impl RedisCapacity {
+impl RedisPortMemoryBudgets {
     pub(super) fn new(memory: &ClientMemoryPools) -> Self {
         let budget = ClientMemoryBudget::new;
         let ClientMemoryPools { redis, redis_replies, redis_parked, redis_in_flight, .. } = memory;
@@ -88,7 +88,7 @@ impl RedisCapacity {
 
 impl ConnectionMemory {
     pub(super) fn new(
-        capacity: &Arc<RedisCapacity>,
+        capacity: &Arc<RedisPortMemoryBudgets>,
         clients: &Arc<RedisClientRegistry>,
         client: &Arc<RedisClientInfo>,
     ) -> Self {
@@ -249,14 +249,14 @@ mod tests {
 
     /// Returns clients of a port that has 16 MiB for commands, and as much for replies.
     fn test_connections(count: usize) -> Vec<ConnectionMemory> {
-        let capacity = Arc::new(RedisCapacity::new(&ClientMemoryPools::new(Some(256 << 20))));
+        let capacity = Arc::new(RedisPortMemoryBudgets::new(&ClientMemoryPools::new(Some(256 << 20))));
         let (clients, address) = (Arc::<RedisClientRegistry>::default(), ([127, 0, 0, 1], 1).into());
         let enter = |_| ConnectionMemory::new(&capacity, &clients, &clients.register(address, address));
         (0..count).map(enter).collect()
     }
 
     #[tokio::test]
-    async fn replies_beyond_the_budget_count_as_overdraft() {
+    async fn resp_replies_beyond_the_memory_budget_count_as_overdraft() {
         let mut clients = test_connections(30);
         let kept = clients.iter_mut().map(|it| usize::from(it.try_reserve_replies(MIB))).sum::<usize>();
         assert_eq!(kept, 16);

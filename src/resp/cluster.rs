@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cluster_port_is_the_http_port_plus_a_fixed_offset() {
+    fn redis_cluster_port_is_the_http_port_plus_a_fixed_offset() {
         let cluster = ClusterPortOffset::new(7301, 7601);
         let address = |http: &str| cluster.redis_address(http);
         assert_eq!(address("http://db1.example:7302"), Some(("db1.example".to_owned(), 7602)));

@@ -28,7 +28,7 @@ pub(super) const UNLIMITED_ARGS: usize = usize::MAX;
 
 /// A command that a connection handles itself, unlike the operations on keys.
 #[derive(Debug)]
-pub(super) struct ConnectionCommand {
+pub(super) struct ConnectionCommandSpec {
     pub(super) name: &'static str,
     pub(super) synopsis: &'static str,
     pub(super) summary: &'static str,
@@ -81,12 +81,12 @@ pub(super) enum CommandFlag {
     Audit(&'static str),
 }
 
-pub(super) type HandlerResult = Result<CallReply, Failure>;
+pub(super) type RespHandlerResult = Result<CallReply, Failure>;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ConnectionCommandHandler {
-    Immediate(fn(CommandInvocation<'_>) -> HandlerResult),
-    Async(fn(CommandInvocation<'_>) -> BoxFuture<'_, HandlerResult>),
+    Immediate(fn(CommandInvocation<'_>) -> RespHandlerResult),
+    Async(fn(CommandInvocation<'_>) -> BoxFuture<'_, RespHandlerResult>),
     /// It replies once for each name, so it writes to the socket itself.
     Subscription(SubscriptionCommand),
 }
@@ -95,8 +95,8 @@ pub(super) enum ConnectionCommandHandler {
 #[derive(Debug)]
 pub(super) struct CommandInvocation<'a> {
     pub(super) session: &'a mut RedisSession,
-    pub(super) table: CommandTable,
-    pub(super) command: &'static ConnectionCommand,
+    pub(super) table: ConnectionCommandTable,
+    pub(super) command: &'static ConnectionCommandSpec,
     /// All that the client sent.
     pub(super) argv: &'a [Bytes],
     /// What follows the name of the command or subcommand: as many as its arity allows.
@@ -105,7 +105,7 @@ pub(super) struct CommandInvocation<'a> {
 
 /// All connection commands, sorted by name.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct CommandTable(pub(super) &'static [ConnectionCommand]);
+pub(super) struct ConnectionCommandTable(pub(super) &'static [ConnectionCommandSpec]);
 
 pub(super) fn is_keyword(arg: &[u8], name: &str) -> bool {
     arg.eq_ignore_ascii_case(name.as_bytes())
@@ -118,8 +118,8 @@ pub(super) const fn declare_command(
     access: (AclCategory, RequiredAccess),
     flags: &'static [CommandFlag],
     handler: ConnectionCommandHandler,
-) -> ConnectionCommand {
-    ConnectionCommand {
+) -> ConnectionCommandSpec {
+    ConnectionCommandSpec {
         name,
         synopsis: "",
         summary: "",
@@ -134,7 +134,7 @@ pub(super) const fn declare_command(
     }
 }
 
-impl ConnectionCommand {
+impl ConnectionCommandSpec {
     pub(super) const fn doc(self, synopsis: &'static str, summary: &'static str) -> Self {
         Self { synopsis, summary, ..self }
     }
@@ -230,8 +230,8 @@ impl Subcommand {
     }
 }
 
-impl CommandTable {
-    pub(super) fn find_by_name(self, name: &[u8]) -> Option<&'static ConnectionCommand> {
+impl ConnectionCommandTable {
+    pub(super) fn find_by_name(self, name: &[u8]) -> Option<&'static ConnectionCommandSpec> {
         self.0.iter().find(|command| is_keyword(name, command.name))
     }
 
@@ -291,9 +291,9 @@ impl CommandTable {
     async fn invoke(
         self,
         session: &mut RedisSession,
-        command: &'static ConnectionCommand,
+        command: &'static ConnectionCommandSpec,
         argv: &[Bytes],
-    ) -> HandlerResult {
+    ) -> RespHandlerResult {
         let (handler, args) = match argv.get(1).and_then(|name| command.subcommand(name)) {
             None => (command.handler, &argv[1..]),
             Some(Subcommand(_, arity, _, handler)) if arity.contains(&(argv.len() - 2)) => (*handler, &argv[2..]),

@@ -11,26 +11,26 @@ use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::RequiredAccess;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::batch::BatchSender;
+use super::batch::RespShardBatchExecutor;
 use super::clients::RedisClientDisconnected;
-use super::command::{CommandFlag, ConnectionCommand, ConnectionCommandHandler, is_keyword};
+use super::command::{CommandFlag, ConnectionCommandHandler, ConnectionCommandSpec, is_keyword};
 use super::commands::COMMANDS;
 use super::parser::RespRequest;
 use super::pipeline::{CommandPipeline, ReplyBudgetExhausted};
 use super::pop;
 use super::reply::is_definitely_not_applied;
 use super::session::RedisSession;
-use super::split::{SplitCommand, split_by_slot};
+use super::split::{CrossSlotSplitCommand, split_by_slot};
 use super::transaction::{deep_copy_args, is_fcall};
 use super::wire::RedisSocket;
 use crate::access::audit::AuditActor;
 
-enum CommandDispatch {
+enum CommandDispatchKind {
     Batched(RedisCall),
     /// Alone, blocking if necessary.
     Blocking(RedisCall, BlockingSpec),
     /// In parts.
-    Split(SplitCommand),
+    Split(CrossSlotSplitCommand),
     /// Not at all.
     Refused(Failure),
     /// By the connection, after all earlier commands have their replies.
@@ -65,7 +65,7 @@ impl RedisSession {
                 RespRequest::TooLarge { name } => self.reject_too_large(&name),
             };
             match dispatch {
-                CommandDispatch::Batched(call) => {
+                CommandDispatchKind::Batched(call) => {
                     // The name of a script or function has become its source, which was not counted.
                     let source_bytes = call.as_script().map_or(0, |script| script.text.len());
                     pipeline.push_call(call);
@@ -75,9 +75,9 @@ impl RedisSession {
                         self.flush_pipeline(&mut pipeline, wire).await?;
                     }
                 }
-                CommandDispatch::Split(split) => pipeline.push_split(split),
-                CommandDispatch::Refused(why) => pipeline.push_reply(why.into()),
-                CommandDispatch::Blocking(call, wait) => {
+                CommandDispatchKind::Split(split) => pipeline.push_split(split),
+                CommandDispatchKind::Refused(why) => pipeline.push_reply(why.into()),
+                CommandDispatchKind::Blocking(call, wait) => {
                     // Later commands wait too.
                     self.flush_pipeline(&mut pipeline, wire).await?;
                     wire.send_if_large(0).await?;
@@ -85,7 +85,7 @@ impl RedisSession {
                     wire.has_written |= call.is_write() && may_be_applied(&reply);
                     self.write_reply(&reply, true, wire);
                 }
-                CommandDispatch::Connection(args) => {
+                CommandDispatchKind::Connection(args) => {
                     // A connection command runs after the commands before it.
                     self.flush_pipeline(&mut pipeline, wire).await?;
                     Box::pin(self.execute_connection_command(&args, wire)).await?;
@@ -116,7 +116,7 @@ impl RedisSession {
             // A stale read could miss a write of its own pipeline, or a change that `WATCH` has already seen.
             let must_be_fresh = wire.has_written || self.transaction.is_watching();
             let consistency = if must_be_fresh { ReadConsistency::Linearizable } else { self.consistency };
-            let sender = BatchSender { client: &self.client, node: &self.login.node, consistency };
+            let sender = RespShardBatchExecutor { client: &self.client, node: &self.login.node, consistency };
             let round = pipeline.execute_round(&self.port, sender, &mut wire.memory).await;
             drop(in_flight);
             wire.has_written |= pipeline.has_written();
@@ -176,39 +176,39 @@ impl RedisSession {
         }
     }
 
-    fn reject_too_large(&mut self, name: &[u8]) -> CommandDispatch {
+    fn reject_too_large(&mut self, name: &[u8]) -> CommandDispatchKind {
         self.mark_transaction_failed(name, &[]);
         let (bytes, in_all) = (limits::VALUE_BYTES_MAX, limits::TRANSACTION_BYTES_MAX);
         let why = format!("the command is too long: a word has at most {bytes} bytes, and all have {in_all}");
-        CommandDispatch::Refused(Failure::from(why))
+        CommandDispatchKind::Refused(Failure::from(why))
     }
 
-    fn classify(&mut self, mut args: Vec<Bytes>) -> CommandDispatch {
+    fn classify(&mut self, mut args: Vec<Bytes>) -> CommandDispatchKind {
         if let Err(why) = COMMANDS.authorize_session(self, &args) {
             self.mark_transaction_failed(&args[0], &args[1..]);
-            return CommandDispatch::Refused(why);
+            return CommandDispatchKind::Refused(why);
         }
         if !self.executes_immediately() || self.is_subscribe_only() {
-            return CommandDispatch::Connection(args);
+            return CommandDispatchKind::Connection(args);
         }
         let Some((number, operation)) = CommandSpec::by_name(&args[0]) else {
-            return CommandDispatch::Connection(args);
+            return CommandDispatchKind::Connection(args);
         };
         if operation.keys == KeySpec::NONE {
-            return CommandDispatch::Connection(args);
+            return CommandDispatchKind::Connection(args);
         }
         args.remove(0);
         if operation.keys.last < 0
             && let Some(split) = split_by_slot(&self.port, (number, operation), &args).transpose()
         {
-            return split.map_or_else(CommandDispatch::Refused, CommandDispatch::Split);
+            return split.map_or_else(CommandDispatchKind::Refused, CommandDispatchKind::Split);
         }
         match self.port.node.validate_call(number, args) {
             Ok(call) => match call.blocking_spec() {
-                Some(wait) => CommandDispatch::Blocking(call, wait),
-                None => CommandDispatch::Batched(call),
+                Some(wait) => CommandDispatchKind::Blocking(call, wait),
+                None => CommandDispatchKind::Batched(call),
             },
-            Err(why) => CommandDispatch::Refused(why),
+            Err(why) => CommandDispatchKind::Refused(why),
         }
     }
 
@@ -221,7 +221,7 @@ impl RedisSession {
     }
 
     /// Runs, queues or refuses a command, as the connection's state requires.
-    async fn respond(&mut self, command: Option<&ConnectionCommand>, args: &[Bytes]) -> CallReply {
+    async fn respond(&mut self, command: Option<&ConnectionCommandSpec>, args: &[Bytes]) -> CallReply {
         self.client.lock_details().command = command.map_or("", |it| it.name);
         let runnable = command.filter(|it| it.accepts_arg_count(args));
         if self.is_subscribe_only() && !command.is_some_and(|it| it.has_flag(CommandFlag::AllowedWhileSubscribed)) {
@@ -267,7 +267,7 @@ impl RedisSession {
     /// Returns the call that a transaction makes for a command. `None`: the connection answers it after the calls.
     fn parse_for_transaction(
         &self,
-        command: Option<&ConnectionCommand>,
+        command: Option<&ConnectionCommandSpec>,
         args: &[Bytes],
     ) -> Result<Option<RedisCall>, Failure> {
         if let Some(command) = command {

@@ -30,7 +30,7 @@ use tokio::io::AsyncWriteExt;
 pub(crate) use self::cluster::ClusterPortOffset;
 pub(crate) use self::commands::normalize_acl_command_rule;
 pub(crate) use self::port::{RedisPortSettings, RedisPortState};
-use crate::listener::{AcceptedSocket, ClientProtocol, ConnectionSlot, ConnectionTable, read_via_shared_buffer};
+use crate::listener::{AcceptedSocket, ClientProtocolServer, ConnectionSlot, ConnectionTable, read_via_shared_buffer};
 use crate::tls::MaybeTlsStream;
 
 mod batch;
@@ -56,7 +56,7 @@ mod wire;
 const TLS_REQUIRED_ERROR: &[u8] =
     b"-ERR this node speaks TLS alone: connect with it, as `redis-cli --tls --cacert FILE` does\r\n";
 
-impl ClientProtocol for RedisPortState {
+impl ClientProtocolServer for RedisPortState {
     const NAME: &str = "Redis";
 
     fn connections(&self) -> &Arc<ConnectionTable> {

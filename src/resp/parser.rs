@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_parse_however_they_are_split() {
+    fn resp_requests_parse_however_they_are_split() {
         assert_parses_to(b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n*1\r\n$4\r\nPING\r\n", &["GET|k", "PING"], None);
         assert_parses_to(b"*2\r\n$3\r\nGET\r\n$0\r\n\r\n", &["GET|"], None);
         assert_parses_to(b"*0\r\n*-1\r\n\r\n\nPING\r\n", &["PING"], None);
@@ -393,7 +393,7 @@ mod tests {
 
     /// The error messages of Redis 7.
     #[test]
-    fn protocol_errors_end_the_stream() {
+    fn resp_parser_stops_at_a_protocol_error() {
         assert_parses_to(b"*x\r\n", &[], Some("Protocol error: invalid multibulk length"));
         assert_parses_to(b"*3000000000\r\n", &[], Some("Protocol error: invalid multibulk length"));
         assert_parses_to(b"*1\r\n!3\r\n", &[], Some("Protocol error: expected '$', got '!'"));
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn unauthenticated_requests_are_limited() {
+    fn resp_parser_limits_argument_count_and_size_before_auth() {
         let refused = |stream: &[u8]| parse_chunks([stream].into_iter(), true).1.map(|error| error.to_string());
         assert_eq!(refused(b"*2\r\n$4\r\nAUTH\r\n$6\r\nsecret\r\n"), None);
         let args = "Protocol error: unauthenticated multibulk length";
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn parsing_stops_at_the_memory_budget() {
+    fn resp_parsing_stops_at_the_memory_budget() {
         let inline = "a ".repeat(10_000) + "\n";
         for stream in [format!("*10000\r\n{}", "$0\r\n\r\n".repeat(10_000)), inline] {
             let (mut parser, mut input) = (RespParser::default(), BytesMut::from(&stream[..]));
@@ -494,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn encoded_arguments_round_trip() {
+    fn encoded_arguments_round_trip_through_the_resp_parser() {
         let mut random = rand::rngs::StdRng::seed_from_u64(8);
         for _ in 0..300 {
             let (mut stream, mut written) = (Vec::new(), Vec::new());

@@ -19,12 +19,12 @@ use steadfast_raft::node::api::RequestError;
 use steadfast_state::entry::call::{CallReply, RedisCall};
 
 use super::batch::{
-    BatchSender, PipelinedCall, ShardBatch, ShardBatchOutcome, WriteBatchLimits, is_caused_by_commands,
+    PipelinedCall, RespShardBatchExecutor, ShardBatch, ShardBatchOutcome, WriteBatchLimits, is_caused_by_commands,
 };
 use super::capacity::{CLIENT_REPLIES_BYTES_MAX, ConnectionMemory};
 use super::port::RedisPortState;
 use super::reply::{ReplyBuffer, RespVersion};
-use super::split::{ReplyMerge, SplitCommand};
+use super::split::{CrossSlotReplyMerge, CrossSlotSplitCommand};
 use crate::listener::SMALL_BYTES;
 
 /// Commands awaiting their replies, in order.
@@ -34,7 +34,7 @@ pub(super) struct CommandPipeline {
     waiting: Vec<PipelinedCall>,
     /// Results by position, until they are sent.
     results: Vec<Option<CallReply>>,
-    replies: VecDeque<ReplySource>,
+    replies: VecDeque<PipelinedReplyShape>,
     /// The bytes of `results`.
     bytes: usize,
     /// Most commands per round: few when reply memory is short.
@@ -46,13 +46,13 @@ pub(super) struct CommandPipeline {
 }
 
 #[derive(Debug)]
-enum ReplySource {
+enum PipelinedReplyShape {
     /// The result at this position.
     Single(usize),
     /// The same, where nil is a missing array.
     Array(usize),
     /// These results, merged.
-    Merged(ReplyMerge, Range<usize>),
+    Merged(CrossSlotReplyMerge, Range<usize>),
 }
 
 /// The reply budget is exhausted. Reserving this many bytes guarantees at least one reply.
@@ -76,23 +76,23 @@ impl Default for CommandPipeline {
 impl CommandPipeline {
     /// Adds a call that names keys.
     pub(super) fn push_call(&mut self, call: RedisCall) {
-        let reply = if call.returns_array() { ReplySource::Array } else { ReplySource::Single };
+        let reply = if call.returns_array() { PipelinedReplyShape::Array } else { PipelinedReplyShape::Single };
         self.replies.push_back(reply(self.results.len()));
         self.enqueue(call, Vec::new());
     }
 
     pub(super) fn push_reply(&mut self, output: CallReply) {
-        self.replies.push_back(ReplySource::Single(self.results.len()));
+        self.replies.push_back(PipelinedReplyShape::Single(self.results.len()));
         self.results.push(None);
         self.set_result(self.results.len() - 1, output);
     }
 
-    pub(super) fn push_split(&mut self, SplitCommand { parts, merge }: SplitCommand) {
+    pub(super) fn push_split(&mut self, CrossSlotSplitCommand { parts, merge }: CrossSlotSplitCommand) {
         let first = self.results.len();
         for mut calls in parts {
             self.enqueue(calls.remove(0), calls);
         }
-        self.replies.push_back(ReplySource::Merged(merge, first..self.results.len()));
+        self.replies.push_back(PipelinedReplyShape::Merged(merge, first..self.results.len()));
     }
 
     fn enqueue(&mut self, call: RedisCall, overflow: Vec<RedisCall>) {
@@ -132,7 +132,7 @@ impl CommandPipeline {
     pub(super) async fn execute_round(
         &mut self,
         port: &RedisPortState,
-        sender: BatchSender<'_>,
+        sender: RespShardBatchExecutor<'_>,
         held: &mut ConnectionMemory,
     ) -> Result<(), ReplyBudgetExhausted> {
         let mut batches = self.next_batches(port);
@@ -270,7 +270,9 @@ impl CommandPipeline {
         if self.bytes <= CLIENT_REPLIES_BYTES_MAX {
             return;
         }
-        let Some(ReplySource::Merged(ReplyMerge::Values(_), parts)) = self.replies.front() else { return };
+        let Some(PipelinedReplyShape::Merged(CrossSlotReplyMerge::Values(_), parts)) = self.replies.front() else {
+            return;
+        };
         let (parts, replies) = (parts.clone(), &mut self.results[parts.clone()]);
         let bytes: usize = replies.iter().flatten().map(CallReply::approx_bytes).sum();
         if bytes <= CLIENT_REPLIES_BYTES_MAX || replies.iter().all(Option::is_some) {
@@ -281,7 +283,7 @@ impl CommandPipeline {
         self.waiting.retain(|command| !parts.contains(&command.position));
         let why = "the answer would be too large; ask for fewer keys at once";
         self.set_result(parts.start, CallReply::Failed(why.into()));
-        self.replies[0] = ReplySource::Single(parts.start);
+        self.replies[0] = PipelinedReplyShape::Single(parts.start);
     }
 
     /// Appends the replies of completed commands, in order.
@@ -290,14 +292,16 @@ impl CommandPipeline {
         to.reserve(self.bytes.min(SMALL_BYTES) + 8 * self.replies.len());
         while let Some(reply) = self.replies.front() {
             let output = match reply {
-                ReplySource::Single(place) | ReplySource::Array(place) => match self.results[*place].take() {
-                    Some(output) => {
-                        self.bytes -= output.approx_bytes();
-                        output
+                PipelinedReplyShape::Single(place) | PipelinedReplyShape::Array(place) => {
+                    match self.results[*place].take() {
+                        Some(output) => {
+                            self.bytes -= output.approx_bytes();
+                            output
+                        }
+                        None => return,
                     }
-                    None => return,
-                },
-                ReplySource::Merged(merge, parts) => {
+                }
+                PipelinedReplyShape::Merged(merge, parts) => {
                     let parts = &mut self.results[parts.clone()];
                     if parts.iter().any(Option::is_none) {
                         return;
@@ -308,7 +312,7 @@ impl CommandPipeline {
                 }
             };
             match (reply, &output) {
-                (ReplySource::Array(_), CallReply::Nil) => to.put_null_array(protocol),
+                (PipelinedReplyShape::Array(_), CallReply::Nil) => to.put_null_array(protocol),
                 _ => to.put(&output, protocol),
             }
             self.replies.pop_front();

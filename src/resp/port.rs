@@ -13,7 +13,7 @@ use steadfast_state::entry::call::{CallReply, RedisCall};
 use steadfast_state::failure::{Failure, FailureKind};
 use tokio::time::Instant;
 
-use super::capacity::RedisCapacity;
+use super::capacity::RedisPortMemoryBudgets;
 use super::clients::{RedisClientInfo, RedisClientRegistry};
 use super::cluster::ClusterPortOffset;
 use super::reply;
@@ -45,7 +45,7 @@ pub(crate) struct RedisPortState {
     pub(super) clients: Arc<RedisClientRegistry>,
     pub(super) connections: Arc<ConnectionTable>,
     pub(super) wait_queues: Arc<BlockedClientQueues>,
-    pub(super) capacity: Arc<RedisCapacity>,
+    pub(super) capacity: Arc<RedisPortMemoryBudgets>,
     pub(super) began: Instant,
     stats: Mutex<RedisPortStats>,
 }
@@ -70,7 +70,7 @@ impl RedisPortState {
             clients: Arc::default(),
             connections,
             wait_queues: BlockedClientQueues::new(node.with_forwarding(route), waits_max),
-            capacity: Arc::new(RedisCapacity::new(memory)),
+            capacity: Arc::new(RedisPortMemoryBudgets::new(memory)),
             began: Instant::now(),
             stats: Mutex::default(),
         }

@@ -11,14 +11,14 @@ use super::port::RedisPortState;
 use super::reply::is_definitely_not_applied;
 
 #[derive(Debug)]
-pub(super) struct SplitCommand {
+pub(super) struct CrossSlotSplitCommand {
     /// For each slot, the calls to run atomically: several only if one cannot take all its keys.
     pub(super) parts: Vec<Vec<RedisCall>>,
-    pub(super) merge: ReplyMerge,
+    pub(super) merge: CrossSlotReplyMerge,
 }
 
 #[derive(Debug)]
-pub(super) enum ReplyMerge {
+pub(super) enum CrossSlotReplyMerge {
     /// They list values. For each of these, in the order of the parts, this has its position in the reply.
     Values(Vec<usize>),
     /// They are counts.
@@ -32,7 +32,7 @@ pub(super) fn split_by_slot(
     port: &RedisPortState,
     (number, operation): (u16, &CommandSpec),
     args: &[Bytes],
-) -> Result<Option<SplitCommand>, Failure> {
+) -> Result<Option<CrossSlotSplitCommand>, Failure> {
     let step = match operation.name {
         "MGET" | "DEL" | "UNLINK" | "EXISTS" | "TOUCH" => 1,
         "MSET" if args.len().is_multiple_of(2) => 2,
@@ -71,11 +71,11 @@ pub(super) fn split_by_slot(
         }
     }
     let merge = match operation.name {
-        "MGET" => ReplyMerge::Values(keys.into_iter().map(|(_, at)| at).collect()),
-        _ if operation.is_write() => ReplyMerge::Writes,
-        _ => ReplyMerge::Counts,
+        "MGET" => CrossSlotReplyMerge::Values(keys.into_iter().map(|(_, at)| at).collect()),
+        _ if operation.is_write() => CrossSlotReplyMerge::Writes,
+        _ => CrossSlotReplyMerge::Counts,
     };
-    Ok(Some(SplitCommand { parts, merge }))
+    Ok(Some(CrossSlotSplitCommand { parts, merge }))
 }
 
 /// Checks that a slot's calls fit into one log entry.
@@ -90,7 +90,7 @@ fn check_entry_size(calls: Vec<RedisCall>) -> Result<Vec<RedisCall>, Failure> {
     Ok(calls)
 }
 
-impl ReplyMerge {
+impl CrossSlotReplyMerge {
     pub(super) fn merge(&self, parts: Vec<CallReply>) -> CallReply {
         let may_be_written = matches!(self, Self::Writes) && !parts.iter().all(is_definitely_not_applied);
         match (self, concatenate_replies(parts)) {
@@ -128,14 +128,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_partly_applied_split_write_is_reported_as_unknown() {
+    fn partly_applied_multi_slot_write_is_reported_as_unknown() {
         let refused = || CallReply::Failed(Failure::new(FailureKind::TryAgain, "later"));
         let unknown = || CallReply::Failed(Failure::new(FailureKind::OutcomeUnknown, "time is up"));
-        let is_unknown = |parts, merge: ReplyMerge| merge.merge(parts).failed_with(FailureKind::OutcomeUnknown);
-        assert!(is_unknown(vec![CallReply::Done, refused()], ReplyMerge::Writes));
-        assert!(is_unknown(vec![refused(), unknown()], ReplyMerge::Writes));
-        assert!(!is_unknown(vec![refused(), refused()], ReplyMerge::Writes));
-        assert!(!is_unknown(vec![CallReply::Integer(1), refused()], ReplyMerge::Counts));
-        assert_eq!(ReplyMerge::Writes.merge(vec![CallReply::Done, CallReply::Done]), CallReply::Done);
+        let is_unknown =
+            |parts, merge: CrossSlotReplyMerge| merge.merge(parts).failed_with(FailureKind::OutcomeUnknown);
+        assert!(is_unknown(vec![CallReply::Done, refused()], CrossSlotReplyMerge::Writes));
+        assert!(is_unknown(vec![refused(), unknown()], CrossSlotReplyMerge::Writes));
+        assert!(!is_unknown(vec![refused(), refused()], CrossSlotReplyMerge::Writes));
+        assert!(!is_unknown(vec![CallReply::Integer(1), refused()], CrossSlotReplyMerge::Counts));
+        assert_eq!(CrossSlotReplyMerge::Writes.merge(vec![CallReply::Done, CallReply::Done]), CallReply::Done);
     }
 }

@@ -133,7 +133,7 @@ fn mismatched_tls_files_are_refused_by_name() {
 }
 
 #[test]
-fn reload_takes_valid_files_and_ignores_broken_ones() {
+fn tls_reload_takes_valid_files_and_ignores_broken_ones() {
     let own = create_test_ca();
     let tls = TlsContext::load(node_tls_settings(own.path())).expect("good files");
     assert!(tls.reload().is_none(), "nothing has changed");

@@ -51,7 +51,7 @@ fn exported_lines_hold_no_unicode_line_breaks() {
 }
 
 #[test]
-fn the_curl_command_shown_for_an_argument_stores_it() {
+fn show_curl_output_for_a_put_stores_the_same_value_when_run() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     for value in ["a\nb", "it's", "@file", "a\\b", "$HOME `id`", "-x", "\n"] {
         let shown = run_cli(&cluster, &["--show-curl", "put", "k", "--", value]);

@@ -35,7 +35,7 @@ fn expect_messages(subscriber: &mut RedisTextClient, numbers: std::ops::Range<us
 }
 
 #[test]
-fn messages_reach_subscribers_at_every_node_once() {
+fn pubsub_messages_reach_subscribers_at_every_node_once() {
     let (mut cluster, ports) = start_with_redis_ports();
     let mut publisher = RedisTextClient::connect(ports[0]);
     let mut here = subscribe(ports[0], &mut publisher, 1);

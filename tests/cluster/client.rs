@@ -270,7 +270,7 @@ fn a_session_reads_its_own_writes_at_any_node() {
 }
 
 #[test]
-fn every_call_of_the_example_succeeds() {
+fn every_client_call_in_the_example_succeeds_on_a_real_cluster() {
     let cluster = ProcessCluster::bootstrap_shards(STEADY, SHARDS);
     wait_for_all_leaders(&cluster);
     let client = client_for_node(&cluster, 0).routed();

@@ -49,7 +49,7 @@ fn wait_for_leaders_off_first(cluster: &ProcessCluster) {
 }
 
 #[test]
-fn a_frozen_node_delays_a_command_only_briefly() {
+fn frozen_node_delays_a_cli_command_only_briefly() {
     let cluster = ProcessCluster::bootstrap_shards(SMALL, SHARDS);
     cluster.nodes[0].freeze();
     wait_for_leaders_off_first(&cluster);
@@ -110,7 +110,7 @@ fn the_curl_command_of_a_request_stores_the_same_bytes() {
 }
 
 #[test]
-fn any_number_of_keys_is_stored_read_and_deleted() {
+fn cli_stores_reads_and_deletes_any_number_of_keys() {
     let cluster = ProcessCluster::bootstrap_shards(STEADY, SHARDS);
     let names: Vec<_> = (0..1_500).map(|n| format!("k{n}")).collect();
     let lines = names.iter().map(|key| format!("{{\"put\":{{\"key\":\"{key}\",\"value\":\"v\"}}}}\n"));

@@ -210,7 +210,7 @@ fn batch_checks_conditions_and_reports_each_operation() {
 }
 
 #[test]
-fn a_full_response_omits_all_later_values_of_the_slot() {
+fn mget_at_its_size_limit_omits_all_later_values_of_the_slot() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     // Fifteen fit, and leave some room.
     let value = vec![b'v'; (1 << 20) - 100];
@@ -224,7 +224,7 @@ fn a_full_response_omits_all_later_values_of_the_slot() {
 }
 
 #[test]
-fn a_full_response_marks_omitted_items_as_retryable() {
+fn mget_at_its_size_limit_marks_omitted_items_as_retryable() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let value = vec![b'v'; 1 << 20];
     let keys: Vec<_> = (0..20).map(|i| format!("k{i}")).collect();
@@ -279,7 +279,7 @@ fn fill_keys(cluster: &ProcessCluster, count: usize) -> Vec<String> {
 }
 
 #[test]
-fn a_list_has_every_key_once_in_order_while_a_leader_dies() {
+fn key_listing_has_every_key_once_in_order_while_a_leader_dies() {
     let count = match std::env::var("STEADFAST_TEST_KEYS") {
         Ok(text) => text.parse().expect("STEADFAST_TEST_KEYS is a number"),
         Err(_) => 3_000,
@@ -300,7 +300,7 @@ fn a_list_has_every_key_once_in_order_while_a_leader_dies() {
 }
 
 #[test]
-fn a_list_shows_values_and_ttls_and_omits_removed_keys() {
+fn key_listing_shows_values_and_ttls_and_omits_removed_keys() {
     let mut cluster = ProcessCluster::bootstrap_shards(STEADY, 3);
     let ops = json!({"ops": [
         {"put": {"key": "b", "value": "2", "ttl": "1h"}},

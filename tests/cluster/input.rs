@@ -193,7 +193,7 @@ fn import_before_bootstrap_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn an_address_in_use_is_named_in_the_error() {
+fn node_start_fails_naming_a_listen_address_that_is_in_use() {
     let cluster = ProcessCluster::start(STEADY);
     let mut twin = NodeProcess::new(cluster.root.path(), "twin", STEADY);
     let http = std::mem::replace(&mut twin.http, cluster.nodes[0].http);
@@ -204,7 +204,7 @@ fn an_address_in_use_is_named_in_the_error() {
 }
 
 #[test]
-fn an_address_of_the_wrong_node_is_named_in_the_error() {
+fn two_nodes_advertising_one_address_are_named_in_the_error() {
     let mut cluster = ProcessCluster::bootstrap(SMALL);
     let wrong = cluster.nodes[0].peer.to_string();
     cluster.nodes[1].stop();
@@ -445,7 +445,7 @@ fn bootstrap_resumes_once_all_nodes_are_up() {
 }
 
 #[test]
-fn settings_that_cannot_work_are_refused() {
+fn node_refuses_to_start_with_invalid_settings() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let refused = |flags: &[&str], words: &[&str]| {
         let mut node = NodeProcess::new(root.path(), "node", "");

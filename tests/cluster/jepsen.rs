@@ -97,7 +97,7 @@ fn a_jepsen_run_injects_faults_heals_and_verifies() {
 
 /// The second node's log is damaged where it was durable: it must stop, and that does not count as a failure.
 #[test]
-fn a_node_stopping_on_a_corrupt_log_does_not_fail_the_run() {
+fn node_stopping_on_a_corrupt_log_does_not_fail_the_jepsen_run() {
     let _turn = acquire_shared_permit();
     let root = tempfile::tempdir().expect("a temporary directory");
     let (folder, schedule) = (root.path().join("run"), root.path().join("schedule.json"));
@@ -120,7 +120,7 @@ fn a_node_stopping_on_a_corrupt_log_does_not_fail_the_run() {
 }
 
 #[test]
-fn an_interrupted_run_leaves_no_process() {
+fn interrupted_jepsen_run_leaves_no_process() {
     let _turn = acquire_shared_permit();
     let root = tempfile::tempdir().expect("a temporary directory");
     let folder = root.path().join("run");
@@ -164,7 +164,7 @@ fn power_cuts_lose_nothing_and_the_run_cleans_up() {
 }
 
 #[test]
-fn doctor_lists_every_fault_and_cleans_up() {
+fn jepsen_doctor_lists_every_fault_and_cleans_up() {
     let _turn = acquire_shared_permit();
     let mut doctor = jepsen_command(&["doctor"]);
     let doctor = doctor.stdout(Stdio::piped()).spawn().expect("the program starts");
@@ -191,7 +191,7 @@ fn resources_of_run(name: &str) -> Vec<String> {
 
 #[test]
 #[ignore = "needs root, loop devices and iproute2"]
-fn leftovers_of_a_killed_run_are_cleaned_by_the_next() {
+fn leftovers_of_a_killed_jepsen_run_are_cleaned_by_the_next() {
     // Another run would heal it first.
     let _turn = acquire_exclusive_permit();
     let root = tempfile::tempdir().expect("a temporary directory");
@@ -220,7 +220,7 @@ fn leftovers_of_a_killed_run_are_cleaned_by_the_next() {
 }
 
 #[test]
-fn a_skipped_requested_fault_fails_the_run() {
+fn skipped_requested_fault_fails_the_jepsen_run() {
     let _turn = acquire_shared_permit();
     let root = tempfile::tempdir().expect("a temporary directory");
     let folder = root.path().join("run");
@@ -239,7 +239,7 @@ fn a_skipped_requested_fault_fails_the_run() {
 }
 
 #[test]
-fn an_existing_cluster_is_tested_and_left_unchanged() {
+fn jepsen_tests_an_existing_cluster_and_leaves_its_keys_unchanged() {
     let cluster = ProcessCluster::bootstrap_shards("", 2);
     cluster.put(0, "mine", b"stays");
     // Node 0 counts it then, whoever leads.

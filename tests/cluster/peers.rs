@@ -41,7 +41,7 @@ fn read_to_end(mut stream: TcpStream) -> String {
 }
 
 #[test]
-fn garbage_does_not_disturb_the_peers() {
+fn garbage_sent_to_the_peer_port_does_not_disturb_the_cluster() {
     let cluster = ProcessCluster::bootstrap(STEADY);
     let node = &cluster.nodes[0];
     let before = node.open_file_count();

@@ -279,7 +279,7 @@ struct JobOutcomes {
 }
 
 #[test]
-fn each_job_is_done_once_though_the_leader_dies() {
+fn redis_job_queue_delivers_each_job_once_though_the_leader_dies() {
     let mut dev = DevProcess::start(&[]);
     let pids = dev.wait_until_up();
     let leader = leader_of_key(dev.base_port + 300, "{jobs}");

@@ -49,7 +49,7 @@ fn a_long_write_does_not_hold_up_other_shards() {
 }
 
 #[test]
-fn a_node_that_was_paused_calls_the_latest_function() {
+fn fcall_at_a_resumed_node_runs_the_latest_function_library() {
     let mut dev = DevProcess::start(&[]);
     let paused = Pid::from_raw(dev.wait_until_up()[2].cast_signed()).expect("a process");
     let (mut loader, mut caller) = (connect_redis(&dev, 1), connect_redis(&dev, 3));

@@ -111,7 +111,7 @@ fn docker_image_tags_match_this_release() {
 }
 
 #[test]
-fn document_rules_catch_violations() {
+fn documentation_lint_catches_planted_violations() {
     let exists = |path: &str| path == "docs/http.md" || path == "docs/formats.md";
     let http = [RepoFile::new("docs/http.md", "# H\n## The `y`, of 2")];
     let rule = |document: &RepoFile| find_broken_links(document, &http, exists);

@@ -115,7 +115,7 @@ fn there_are_no_import_cycles() {
 }
 
 #[test]
-fn use_of_a_higher_layer_is_reported() {
+fn layering_lint_reports_an_import_from_a_higher_layer() {
     let count = |path, text| layer_violations(&RepoFile::new(path, text)).len();
     assert_eq!(count("raft/src/wal/mod.rs", "use crate::{sys, replica::Shard};"), 1);
     assert_eq!(count("raft/src/wal/tail.rs", "let x = super::super::node::new();"), 1);

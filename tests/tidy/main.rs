@@ -330,7 +330,7 @@ fn confined_crates_are_used_only_in_their_modules() {
 }
 
 #[test]
-fn the_state_is_pure_and_one_file_reads_the_clock() {
+fn state_crate_source_is_pure_and_only_one_file_reads_the_clock() {
     let sources = files_with_suffix(".rs");
     assert_no_violations(
         sources.iter().flat_map(|source| [check_state_purity(source), check_wall_clock_use(source)].concat()),
@@ -374,7 +374,7 @@ mod bite {
     }
 
     #[test]
-    fn a_name_of_three_types_is_reported() {
+    fn lint_reports_a_name_shared_by_three_types() {
         let count = |text| shared_type_names(&[RepoFile::new("src/a.rs", text)]).len();
         assert_eq!(count("pub struct A;\n  enum A {}\npub(crate) type A<T> = T;"), 1);
         assert_eq!(count("struct A;\nenum A {}\n    type A = u8;\n// struct A"), 0);
@@ -410,7 +410,7 @@ mod bite {
     }
 
     #[test]
-    fn size_rules_catch_violations() {
+    fn file_and_function_length_lint_catches_violations() {
         let lines = |count| "//\n".repeat(count);
         assert_rule_catches(check_file_size, "src/main.rs", &lines(801), &lines(800));
         let tests = format!("#[cfg(test)]\nmod tests {{\n{}}}\n", lines(801));
@@ -424,7 +424,7 @@ mod bite {
     }
 
     #[test]
-    fn leftover_rule_catches_violations() {
+    fn todo_and_lookalike_letter_lint_catches_violations() {
         assert_rule_catches(check_leftovers, "src/main.rs", concat!("// TO", "DO: later"), "// to do nothing");
         assert_rule_catches(
             check_leftovers,
@@ -436,7 +436,7 @@ mod bite {
     }
 
     #[test]
-    fn manifest_rule_catches_violations() {
+    fn cargo_manifest_lint_catches_violations() {
         assert_rule_catches(check_manifest_lints, "Cargo.toml", "[lints]\n", "[lints]\nworkspace = true\n");
         let package = |name: &str, on: &str| {
             let dependencies = serde_json::json!([{ "name": on }]);

@@ -13,7 +13,7 @@ fn run_jepsen(arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn global_options_are_accepted_and_flags_suggested() {
+fn jepsen_cli_accepts_global_options_and_suggests_flags() {
     let help = run_jepsen(&["run", "--help"]);
     let said = String::from_utf8_lossy(&help.stdout);
     assert!(help.status.success() && said.contains("Usage: steadfast jepsen run"), "{said}");
@@ -32,7 +32,7 @@ fn global_options_are_accepted_and_flags_suggested() {
 }
 
 #[test]
-fn unknown_names_get_the_valid_ones_listed() {
+fn jepsen_cli_lists_valid_names_for_an_unknown_workload_or_fault() {
     for (arguments, words) in [
         (["run", "--workload", "shop"], ["register", "bank"]),
         (["run", "--nemesis", "kill,flood"], ["flood", "power-cut-all"]),
@@ -48,7 +48,7 @@ fn unknown_names_get_the_valid_ones_listed() {
 }
 
 #[test]
-fn violation_sets_the_exit_code_even_if_stdout_is_closed() {
+fn jepsen_violation_sets_the_exit_code_even_if_stdout_is_closed() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let dir = root.path().to_str().expect("a plain name");
     let lines = r#"{"index":0,"time":0,"process":1,"type":"invoke","f":"write","key":"k","value":7}

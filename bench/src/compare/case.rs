@@ -1,7 +1,7 @@
 //! The workloads of a comparison.
 
-use crate::servers::ServerKind;
-use crate::target::RoutingMode;
+use crate::servers::BenchedSystemKind;
+use crate::target::LoadRoutingMode;
 use crate::wire::LoadProtocol;
 
 const SATURATING_CLIENTS: usize = 64;
@@ -24,8 +24,8 @@ return taken";
 pub(crate) struct BenchmarkCase {
     pub(crate) name: &'static str,
     pub(crate) description: &'static str,
-    pub(crate) family: ProtocolFamily,
-    pub(crate) route: RoutingMode,
+    pub(crate) family: BenchProtocolFamily,
+    pub(crate) route: LoadRoutingMode,
     pub(crate) connections: usize,
     pub(crate) pipeline_depth: usize,
     /// What writes, if not SET.
@@ -37,7 +37,7 @@ pub(crate) struct BenchmarkCase {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ProtocolFamily {
+pub(crate) enum BenchProtocolFamily {
     /// Our HTTP API, and the JSON gateway of etcd.
     Http,
     Redis,
@@ -46,8 +46,8 @@ pub(crate) enum ProtocolFamily {
 const HTTP: BenchmarkCase = BenchmarkCase {
     name: "",
     description: "",
-    family: ProtocolFamily::Http,
-    route: RoutingMode::Leader,
+    family: BenchProtocolFamily::Http,
+    route: LoadRoutingMode::Leader,
     connections: SATURATING_CLIENTS,
     pipeline_depth: 1,
     command: None,
@@ -55,7 +55,7 @@ const HTTP: BenchmarkCase = BenchmarkCase {
     zipf: None,
     half_rate_of: None,
 };
-const REDIS: BenchmarkCase = BenchmarkCase { family: ProtocolFamily::Redis, ..HTTP };
+const REDIS: BenchmarkCase = BenchmarkCase { family: BenchProtocolFamily::Redis, ..HTTP };
 const HSET: BenchmarkCase = BenchmarkCase { command: Some(&["HSET", "KEY", "field", "VALUE"]), ..REDIS };
 const LPUSH: BenchmarkCase = BenchmarkCase { command: Some(&["LPUSH", "KEY", "VALUE"]), ..REDIS };
 const SADD: BenchmarkCase = BenchmarkCase { command: Some(&["SADD", "KEY", "VALUE"]), ..REDIS };
@@ -75,7 +75,7 @@ pub(crate) const CASES: [BenchmarkCase; 23] = [
     BenchmarkCase {
         name: "http-put-any",
         description: "writes, 64 clients, spread over all servers",
-        route: RoutingMode::Any,
+        route: LoadRoutingMode::Any,
         ..HTTP
     },
     BenchmarkCase { name: "http-put-1", description: "writes, one client", connections: 1, ..HTTP },
@@ -89,7 +89,7 @@ pub(crate) const CASES: [BenchmarkCase; 23] = [
         name: "http-get-any",
         description: "reads, 64 clients, spread over all servers",
         read_ratio: 1.0,
-        route: RoutingMode::Any,
+        route: LoadRoutingMode::Any,
         ..HTTP
     },
     BenchmarkCase { name: "http-get-1", description: "reads, one client", read_ratio: 1.0, connections: 1, ..HTTP },
@@ -124,27 +124,27 @@ pub(crate) const CASES: [BenchmarkCase; 23] = [
 ];
 
 impl BenchmarkCase {
-    pub(crate) fn supports_server(&self, kind: ServerKind) -> bool {
+    pub(crate) fn supports_server(&self, kind: BenchedSystemKind) -> bool {
         match kind {
-            ServerKind::Steadfast => true,
-            ServerKind::Etcd => self.family == ProtocolFamily::Http,
-            ServerKind::Bare => self.family == ProtocolFamily::Http && 1.0 <= self.read_ratio,
+            BenchedSystemKind::Steadfast => true,
+            BenchedSystemKind::Etcd => self.family == BenchProtocolFamily::Http,
+            BenchedSystemKind::Bare => self.family == BenchProtocolFamily::Http && 1.0 <= self.read_ratio,
             // Write-only cases use durable Redis; cases with reads use Redis without persistence.
-            ServerKind::Redis => self.family == ProtocolFamily::Redis && self.read_ratio <= 0.0,
-            ServerKind::RedisStandalone => self.family == ProtocolFamily::Redis && 0.0 < self.read_ratio,
+            BenchedSystemKind::Redis => self.family == BenchProtocolFamily::Redis && self.read_ratio <= 0.0,
+            BenchedSystemKind::RedisStandalone => self.family == BenchProtocolFamily::Redis && 0.0 < self.read_ratio,
         }
     }
 
     pub(crate) fn protocols(&self) -> &'static [LoadProtocol] {
         match self.family {
-            ProtocolFamily::Http => &[LoadProtocol::Http, LoadProtocol::Etcd],
-            ProtocolFamily::Redis => &[LoadProtocol::Redis],
+            BenchProtocolFamily::Http => &[LoadProtocol::Http, LoadProtocol::Etcd],
+            BenchProtocolFamily::Redis => &[LoadProtocol::Redis],
         }
     }
 }
 
 /// Selects the cases named in `only`, or else all that at least two of the servers support.
-pub(crate) fn select_cases(only: &[String], kinds: &[ServerKind]) -> Result<Vec<BenchmarkCase>, String> {
+pub(crate) fn select_cases(only: &[String], kinds: &[BenchedSystemKind]) -> Result<Vec<BenchmarkCase>, String> {
     let unknown = only.iter().find(|name| CASES.iter().all(|case| case.name != **name));
     if let Some(name) = unknown {
         return Err(format!("unknown workload {name:?}"));
@@ -170,32 +170,35 @@ pub(crate) fn select_cases(only: &[String], kinds: &[ServerKind]) -> Result<Vec<
 mod tests {
     use super::*;
 
-    fn selected_case_names(only: &[&str], kinds: &[ServerKind]) -> Result<Vec<&'static str>, String> {
+    fn selected_case_names(only: &[&str], kinds: &[BenchedSystemKind]) -> Result<Vec<&'static str>, String> {
         let only: Vec<_> = only.iter().map(ToString::to_string).collect();
         Ok(select_cases(&only, kinds)?.iter().map(|case| case.name).collect())
     }
 
     #[test]
-    fn default_cases_are_those_two_servers_support() {
-        let etcd = selected_case_names(&[], &[ServerKind::Steadfast, ServerKind::Etcd]).expect("some");
+    fn bench_compare_defaults_to_workloads_that_two_servers_support() {
+        let etcd = selected_case_names(&[], &[BenchedSystemKind::Steadfast, BenchedSystemKind::Etcd]).expect("some");
         assert!(etcd.len() == 7 && etcd.iter().all(|name| name.starts_with("http-")), "{etcd:?}");
-        let redis = selected_case_names(&[], &[ServerKind::Steadfast, ServerKind::Redis, ServerKind::RedisStandalone])
-            .expect("some");
+        let redis = selected_case_names(
+            &[],
+            &[BenchedSystemKind::Steadfast, BenchedSystemKind::Redis, BenchedSystemKind::RedisStandalone],
+        )
+        .expect("some");
         assert!(redis.len() == 16 && redis.iter().all(|it| it.starts_with("redis-")), "{redis:?}");
-        assert_eq!(selected_case_names(&[], &[ServerKind::Steadfast]).map(|all| all.len()), Ok(CASES.len()));
+        assert_eq!(selected_case_names(&[], &[BenchedSystemKind::Steadfast]).map(|all| all.len()), Ok(CASES.len()));
         assert_eq!(
-            selected_case_names(&["http-get"], &[ServerKind::Steadfast, ServerKind::Bare]),
+            selected_case_names(&["http-get"], &[BenchedSystemKind::Steadfast, BenchedSystemKind::Bare]),
             Ok(vec!["http-get"])
         );
     }
 
     #[test]
-    fn unknown_or_unsupported_cases_are_refused() {
-        let kinds = [ServerKind::Steadfast];
+    fn bench_compare_refuses_unknown_or_unsupported_workloads() {
+        let kinds = [BenchedSystemKind::Steadfast];
         for (only, why) in [("http", "unknown workload"), ("http-put-half", "needs http-put")] {
             let error = selected_case_names(&[only], &kinds).expect_err(only);
             assert!(error.contains(why), "{error}");
         }
-        assert!(selected_case_names(&["redis-set"], &[ServerKind::Etcd]).is_err());
+        assert!(selected_case_names(&["redis-set"], &[BenchedSystemKind::Etcd]).is_err());
     }
 }

@@ -13,11 +13,13 @@ use serde::Serialize;
 
 use self::case::BenchmarkCase;
 use crate::error::BenchError;
-use crate::load::{KeyDistribution, LoadLimit, LoadResult, LoadSpec};
+use crate::load::{KeyDistribution, LoadResult, LoadSpec, LoadStopCondition};
 use crate::machine::ProcessUsage;
-use crate::servers::{DiskSyncLatency, ServerGroup, ServerKind, ServerSpec, ServerWorkspace, start_server_group};
+use crate::servers::{
+    BenchScratchSpace, BenchServerFleet, BenchServerSpec, BenchedSystemKind, DiskSyncLatency, start_server_group,
+};
 use crate::units::{self, format_three_digits, format_with_commas, sanitize_for_terminal};
-use crate::wire::{LoadProtocol, RequestOptions};
+use crate::wire::{LoadProtocol, LoadRequestOptions};
 
 pub(crate) mod case;
 
@@ -52,10 +54,10 @@ const PREFILL_CLIENTS: usize = 64;
 
 /// The flags of `steadfast bench compare`.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct CompareFlags {
+pub(crate) struct BenchCompareFlags {
     /// Server to compare with: etcd, redis, bare, or steadfast with settings; repeatable
     #[arg(long = "with", value_name = "SERVERS")]
-    with: Vec<ServerSpec>,
+    with: Vec<BenchServerSpec>,
 
     /// Comma-separated workloads to measure [default: all that apply]
     #[arg(long, value_name = "LOAD", value_delimiter = ',')]
@@ -101,12 +103,12 @@ pub(crate) struct ComparisonRow {
     pub(crate) servers: String,
     #[serde(skip)]
     fleet: usize,
-    pub(crate) rounds: Vec<RoundMeasurement>,
+    pub(crate) rounds: Vec<BenchRoundMeasurement>,
 }
 
 /// One measurement.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct RoundMeasurement {
+pub(crate) struct BenchRoundMeasurement {
     pub(crate) requests_per_second: f64,
     pub(crate) p50_us: f64,
     pub(crate) p99_us: f64,
@@ -126,19 +128,19 @@ pub(crate) struct RoundMeasurement {
 /// The running servers and their measurements.
 #[derive(Debug)]
 struct ComparisonRun<'a> {
-    flags: CompareFlags,
+    flags: BenchCompareFlags,
     cases: Vec<BenchmarkCase>,
     rows: Vec<ComparisonRow>,
     // The servers end before their directory goes.
-    fleets: Vec<ServerGroup>,
-    site: ServerWorkspace<'a>,
+    fleets: Vec<BenchServerFleet>,
+    site: BenchScratchSpace<'a>,
 }
 
-impl CompareFlags {
+impl BenchCompareFlags {
     /// Runs the comparison, reporting progress through the callback.
     pub(crate) fn run(self, stop: &AtomicBool, mut say: impl FnMut(&str)) -> Result<ComparisonReport, BenchError> {
         let (specs, cases) = self.select_servers_and_cases()?;
-        let site = ServerWorkspace::new(&self.dir, stop)?;
+        let site = BenchScratchSpace::new(&self.dir, stop)?;
         let disk = site.measure_disk_sync()?;
         let (rows, fleets) = (Vec::new(), Vec::new());
         let mut contest = ComparisonRun { flags: self, cases, rows, fleets, site };
@@ -163,12 +165,13 @@ impl CompareFlags {
     }
 
     /// Returns the servers to start, ours first, and the cases to measure.
-    fn select_servers_and_cases(&self) -> Result<(Vec<ServerSpec>, Vec<BenchmarkCase>), BenchError> {
-        let mut specs: Vec<ServerSpec> = self.with.iter().cloned().flat_map(ServerSpec::expand_variants).collect();
-        if specs.iter().all(|spec| spec.kind != ServerKind::Steadfast) {
+    fn select_servers_and_cases(&self) -> Result<(Vec<BenchServerSpec>, Vec<BenchmarkCase>), BenchError> {
+        let mut specs: Vec<BenchServerSpec> =
+            self.with.iter().cloned().flat_map(BenchServerSpec::expand_variants).collect();
+        if specs.iter().all(|spec| spec.kind != BenchedSystemKind::Steadfast) {
             specs.insert(0, "steadfast".parse().expect("a good name"));
         }
-        specs.sort_by_key(|spec| spec.kind != ServerKind::Steadfast);
+        specs.sort_by_key(|spec| spec.kind != BenchedSystemKind::Steadfast);
         let kinds: Vec<_> = specs.iter().map(|spec| spec.kind).collect();
         let cases = case::select_cases(&self.only, &kinds);
         let cases = cases.map_err(|error| BenchError::usage(error, format!("one of\n{}", format_case_list())))?;
@@ -196,7 +199,7 @@ impl CompareFlags {
             read_ratio: case.read_ratio,
             rate: None,
             warm_up: WARM_UP,
-            limit: LoadLimit::Time(self.time),
+            limit: LoadStopCondition::Time(self.time),
             allow_misses: false,
         }
     }
@@ -204,7 +207,7 @@ impl CompareFlags {
 
 impl ComparisonRun<'_> {
     /// Starts all servers, writes all keys once, and makes a row for each load of each.
-    fn start_and_prefill(&mut self, specs: &[ServerSpec], say: &mut impl FnMut(&str)) -> Result<(), BenchError> {
+    fn start_and_prefill(&mut self, specs: &[BenchServerSpec], say: &mut impl FnMut(&str)) -> Result<(), BenchError> {
         for spec in specs {
             say(&format!("starting {}", spec.name));
             self.fleets.push(start_server_group(spec, &self.site)?);
@@ -259,24 +262,24 @@ impl ComparisonRun<'_> {
         Ok(())
     }
 
-    fn measure(&self, case: &BenchmarkCase, fleet: usize) -> Result<RoundMeasurement, BenchError> {
+    fn measure(&self, case: &BenchmarkCase, fleet: usize) -> Result<BenchRoundMeasurement, BenchError> {
         let whole = self.rows.iter().find(|row| Some(row.load) == case.half_rate_of && row.fleet == fleet);
         let whole = whole.and_then(|row| row.rounds.last()).map(|it| it.requests_per_second);
         let fleet = &self.fleets[fleet];
-        let options = RequestOptions { command: case.command, ..request_options(self.flags.value_size) };
+        let options = LoadRequestOptions { command: case.command, ..request_options(self.flags.value_size) };
         let (target, options) = fleet.target_for(case.protocols(), case.route, &options)?;
         let load = LoadSpec { options, rate: whole.map(|it| it / 2.0), ..self.flags.load_for_case(case) };
         let (usage, syncs) = (fleet.resource_usage()?, fleet.log_sync_count());
         let outcome = load.run(&target, self.site.stop, |_| {})?;
         let (used, synced) = (fleet.resource_usage()?.since(usage), fleet.log_sync_count());
-        Ok(RoundMeasurement::new(&outcome, used, synced.zip(syncs).map(|(after, before)| after - before)))
+        Ok(BenchRoundMeasurement::new(&outcome, used, synced.zip(syncs).map(|(after, before)| after - before)))
     }
 }
 
 /// The protocol is replaced later by that of the servers.
-pub(crate) fn request_options(value_bytes: usize) -> RequestOptions {
+pub(crate) fn request_options(value_bytes: usize) -> LoadRequestOptions {
     let (ttl, token, replicas) = (None, None, 0);
-    RequestOptions {
+    LoadRequestOptions {
         protocol: LoadProtocol::Http,
         value_bytes,
         ttl,
@@ -287,7 +290,7 @@ pub(crate) fn request_options(value_bytes: usize) -> RequestOptions {
     }
 }
 
-impl RoundMeasurement {
+impl BenchRoundMeasurement {
     fn new(outcome: &LoadResult, used: ProcessUsage, syncs: Option<f64>) -> Self {
         let all = outcome.tally.combined_latencies();
         let us = |quantile| all.value_at_quantile(quantile) as f64 / 1e3;
@@ -308,12 +311,12 @@ impl RoundMeasurement {
 }
 
 impl ComparisonRow {
-    fn median(&self, value: impl Fn(&RoundMeasurement) -> f64) -> f64 {
+    fn median(&self, value: impl Fn(&BenchRoundMeasurement) -> f64) -> f64 {
         median(self.rounds.iter().map(value).collect())
     }
 
     /// Sums `value` over all rounds and divides by the number of responses.
-    fn mean_per_response(&self, value: impl Fn(&RoundMeasurement) -> f64) -> f64 {
+    fn mean_per_response(&self, value: impl Fn(&BenchRoundMeasurement) -> f64) -> f64 {
         let responses: u64 = self.rounds.iter().map(|round| round.answers).sum();
         self.rounds.iter().map(value).sum::<f64>() / responses.max(1) as f64
     }
@@ -338,7 +341,7 @@ impl ComparisonRow {
 
     /// Returns the per-round ratio to `other`: the median, and the range for rates.
     fn format_ratio(&self, other: &Self, width: usize) -> String {
-        let quotients = |value: fn(&RoundMeasurement) -> f64| -> Vec<f64> {
+        let quotients = |value: fn(&BenchRoundMeasurement) -> f64| -> Vec<f64> {
             let pairs = self.rounds.iter().zip(&other.rounds);
             pairs.map(|(own, theirs)| value(own) / value(theirs).max(1e-9)).collect()
         };
@@ -425,8 +428,8 @@ fn format_case_list() -> String {
 mod tests {
     use super::*;
 
-    fn sample_round(requests_per_second: f64, p50_us: f64, cpu_s: f64) -> RoundMeasurement {
-        RoundMeasurement {
+    fn sample_round(requests_per_second: f64, p50_us: f64, cpu_s: f64) -> BenchRoundMeasurement {
+        BenchRoundMeasurement {
             requests_per_second,
             p50_us,
             p99_us: 10.0 * p50_us,
@@ -467,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn text_report_shows_medians_and_per_round_ratios() {
+    fn bench_compare_report_shows_medians_and_per_round_ratios() {
         let text = sample_comparison().to_text();
         let lines: Vec<_> = text.lines().map(|it| it.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
         for line in [

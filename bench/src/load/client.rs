@@ -9,7 +9,7 @@ use rustls::ClientConnection;
 
 use crate::clock::Nanos;
 use crate::target::ServerEndpoint;
-use crate::wire::ExpectedResponse;
+use crate::wire::ExpectedLoadResponseKind;
 
 /// Sends one batch of requests at a time, to one server, and waits for all responses.
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ pub(super) struct LoadClient {
     pub(super) out: Vec<u8>,
     sent: usize,
     /// The expected responses in order, with their due times.
-    pub(super) pending: VecDeque<(ExpectedResponse, Nanos)>,
+    pub(super) pending: VecDeque<(ExpectedLoadResponseKind, Nanos)>,
     /// Writes that are acknowledged, but not yet known to be on enough replicas.
     pub(super) awaiting_replicas: Vec<Nanos>,
     /// The received start of an incomplete response.
@@ -70,7 +70,7 @@ impl LoadClient {
 
     /// Counts the pending requests that were due at `measured` or later.
     pub(super) fn pending_count_since(&self, measured: Nanos) -> u64 {
-        let is_request = |asked| matches!(asked, ExpectedResponse::Write | ExpectedResponse::Read(_));
+        let is_request = |asked| matches!(asked, ExpectedLoadResponseKind::Write | ExpectedLoadResponseKind::Read(_));
         let asked = self.pending.iter().filter(|(asked, _)| is_request(*asked)).map(|(_, due)| due);
         asked.chain(&self.awaiting_replicas).filter(|due| measured <= **due).count() as u64
     }

@@ -23,18 +23,18 @@ use crate::clock::{self, MILLISECOND, Nanos, SECOND};
 use crate::error::BenchError;
 use crate::keys::{KeyGenerator, SequentialKeys, ZipfSampler};
 use crate::machine::{self, CpuTimes};
-use crate::tally::RequestStats;
+use crate::tally::LoadTally;
 use crate::target::LoadTarget;
 use crate::units::{self, format_with_commas};
-use crate::wire::{LoadProtocol, RequestCodec, RequestOptions};
+use crate::wire::{LoadProtocol, LoadRequestCodec, LoadRequestOptions};
 
 mod client;
 mod pace;
 mod worker;
 
 use client::LoadClient;
-use pace::RequestSchedule;
-use worker::{LoadWorker, WorkerConfig};
+use pace::LoadPacingSchedule;
+use worker::{LoadWorker, LoadWorkerConfig};
 
 const ROUTE_REFRESH_INTERVAL: Nanos = SECOND;
 /// Approximate number of points in the plots of a load of known length.
@@ -44,7 +44,7 @@ const FILL_DEPTH: usize = 16;
 
 #[derive(Clone, Debug)]
 pub(crate) struct LoadSpec {
-    pub(crate) options: RequestOptions,
+    pub(crate) options: LoadRequestOptions,
     pub(crate) connections: usize,
     pub(crate) pipeline_depth: usize,
     pub(crate) threads: usize,
@@ -53,7 +53,7 @@ pub(crate) struct LoadSpec {
     /// Open-loop requests per second. `None`: closed loop.
     pub(crate) rate: Option<f64>,
     pub(crate) warm_up: Duration,
-    pub(crate) limit: LoadLimit,
+    pub(crate) limit: LoadStopCondition,
     pub(crate) allow_misses: bool,
 }
 
@@ -68,14 +68,14 @@ pub(crate) enum KeyDistribution {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LoadLimit {
+pub(crate) enum LoadStopCondition {
     Time(Duration),
     Requests(u64),
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct LoadResult {
-    pub(crate) tally: RequestStats,
+    pub(crate) tally: LoadTally,
     /// From the end of the warm-up to the last response.
     pub(crate) elapsed: Nanos,
     pub(crate) points: Vec<TimeSeriesPoint>,
@@ -107,7 +107,7 @@ impl LoadResult {
 }
 
 impl TimeSeriesPoint {
-    fn new(tally: &RequestStats, from: Nanos, to: Nanos) -> Self {
+    fn new(tally: &LoadTally, from: Nanos, to: Nanos) -> Self {
         let all = tally.combined_latencies();
         let us = |quantile| all.value_at_quantile(quantile) as f64 / 1e3;
         Self {
@@ -137,7 +137,7 @@ impl LoadSpec {
             read_ratio: 0.0,
             rate: None,
             warm_up: Duration::ZERO,
-            limit: LoadLimit::Requests(u64::MAX),
+            limit: LoadStopCondition::Requests(u64::MAX),
             ..self.clone()
         };
         let filled = once.run(target, stop, |_| {})?;
@@ -164,10 +164,10 @@ impl LoadSpec {
         stop: &AtomicBool,
         mut watch: impl FnMut(&TimeSeriesPoint),
     ) -> Result<LoadResult, BenchError> {
-        let wires = target.endpoints.iter().map(|endpoint| RequestCodec::new(&self.options, &endpoint.name));
+        let wires = target.endpoints.iter().map(|endpoint| LoadRequestCodec::new(&self.options, &endpoint.name));
         let wires: Vec<_> = wires.collect();
-        let gathered = Mutex::new(RequestStats::new());
-        let plan = WorkerConfig {
+        let gathered = Mutex::new(LoadTally::new());
+        let plan = LoadWorkerConfig {
             target,
             codecs: &wires,
             pipeline_depth: self.pipeline_depth,
@@ -185,7 +185,7 @@ impl LoadSpec {
             BenchError::unexpected(what, "try fewer --connections, or allow more files: ulimit -n")
         })?;
         let (machine, cpu) = (CpuTimes::now(), clock::process_cpu_time());
-        let mut gathering = SampleCollector::new(&gathered, pace.measure_from, plan.tick);
+        let mut gathering = LoadTimeSeriesSampler::new(&gathered, pace.measure_from, plan.tick);
         let ended = thread::scope(|scope| {
             let (end, ends) = mpsc::channel();
             for worker in workers {
@@ -223,27 +223,27 @@ impl LoadSpec {
     }
 
     fn sample_interval(&self) -> Nanos {
-        let LoadLimit::Time(time) = self.limit else { return SECOND / 2 };
+        let LoadStopCondition::Time(time) = self.limit else { return SECOND / 2 };
         let tick = clock::to_nanos(time) / PLOT_POINTS / (100 * MILLISECOND) * (100 * MILLISECOND);
         tick.clamp(100 * MILLISECOND, 60 * SECOND)
     }
 
     /// Returns one thread's share of the request schedule.
-    fn request_schedule(&self, start: Nanos) -> RequestSchedule {
+    fn request_schedule(&self, start: Nanos) -> LoadPacingSchedule {
         let measure_from = start + clock::to_nanos(self.warm_up);
         let (end, remaining) = match self.limit {
-            LoadLimit::Time(time) => (measure_from + clock::to_nanos(time), u64::MAX),
-            LoadLimit::Requests(count) => (u64::MAX, count),
+            LoadStopCondition::Time(time) => (measure_from + clock::to_nanos(time), u64::MAX),
+            LoadStopCondition::Requests(count) => (u64::MAX, count),
         };
         let interval = self.rate.map(|rate| SECOND as f64 / rate);
-        RequestSchedule { start, measure_from, end, interval, remaining, taken: 0 }
+        LoadPacingSchedule { start, measure_from, end, interval, remaining, taken: 0 }
     }
 
     /// Builds the worker of thread number `thread`, with its share of clients and requests.
     fn build_worker<'a>(
         &self,
-        plan: WorkerConfig<'a>,
-        pace: &RequestSchedule,
+        plan: LoadWorkerConfig<'a>,
+        pace: &LoadPacingSchedule,
         thread: usize,
     ) -> io::Result<LoadWorker<'a>> {
         let servers = &plan.target.endpoints;
@@ -259,7 +259,7 @@ impl LoadSpec {
             }
             clients.push(client);
         }
-        let part = RequestSchedule {
+        let part = LoadPacingSchedule {
             // Threads take turns in an open loop.
             start: pace.start + pace.interval.map_or(0, |it| units::round_to_u64(it * thread as f64)),
             interval: pace.interval.map(|interval| interval * self.threads as f64),
@@ -280,8 +280,8 @@ impl LoadSpec {
 }
 
 #[derive(Debug)]
-struct SampleCollector<'a> {
-    shared_tally: &'a Mutex<RequestStats>,
+struct LoadTimeSeriesSampler<'a> {
+    shared_tally: &'a Mutex<LoadTally>,
     measure_from: Nanos,
     tick: Nanos,
     /// Half a tick after the threads have published their counts.
@@ -289,12 +289,12 @@ struct SampleCollector<'a> {
     /// Measured from the end of the warm-up.
     sampled_until: Nanos,
     routes_refreshed: Nanos,
-    total: RequestStats,
+    total: LoadTally,
     points: Vec<TimeSeriesPoint>,
 }
 
-impl<'a> SampleCollector<'a> {
-    fn new(shared_tally: &'a Mutex<RequestStats>, measure_from: Nanos, tick: Nanos) -> Self {
+impl<'a> LoadTimeSeriesSampler<'a> {
+    fn new(shared_tally: &'a Mutex<LoadTally>, measure_from: Nanos, tick: Nanos) -> Self {
         Self {
             shared_tally,
             measure_from,
@@ -302,13 +302,13 @@ impl<'a> SampleCollector<'a> {
             next_sample: measure_from + tick + tick / 2,
             sampled_until: 0,
             routes_refreshed: clock::now(),
-            total: RequestStats::new(),
+            total: LoadTally::new(),
             points: Vec::new(),
         }
     }
 
     /// Adds a point for the last interval, and refreshes the routing.
-    fn sample(&mut self, target: &LoadTarget, shape: &RequestOptions, watch: &mut impl FnMut(&TimeSeriesPoint)) {
+    fn sample(&mut self, target: &LoadTarget, shape: &LoadRequestOptions, watch: &mut impl FnMut(&TimeSeriesPoint)) {
         let now = clock::now();
         let whole_ticks = (now - self.measure_from - self.tick / 2) / self.tick * self.tick;
         let point = self.take_point(whole_ticks);
@@ -331,7 +331,7 @@ impl<'a> SampleCollector<'a> {
     }
 
     /// Includes what arrived since the last sample.
-    fn finish(mut self) -> (RequestStats, Vec<TimeSeriesPoint>) {
+    fn finish(mut self) -> (LoadTally, Vec<TimeSeriesPoint>) {
         let last = self.shared_tally.lock().unwrap_or_else(PoisonError::into_inner).last_response;
         let until = last.saturating_sub(self.measure_from);
         // What is left of a tick may be too short for a rate that means something.
@@ -355,7 +355,7 @@ mod tests {
     use std::sync::mpsc::RecvTimeoutError;
 
     use super::*;
-    use crate::target::{RoutingMode, ServerEndpoint};
+    use crate::target::{LoadRoutingMode, ServerEndpoint};
     use crate::wire::redis::{BorrowedRedisReply, parse_reply};
 
     type MockRedisStore = Arc<Mutex<BTreeMap<Vec<u8>, Vec<u8>>>>;
@@ -384,7 +384,10 @@ mod tests {
             }
         });
         let endpoint = ServerEndpoint { name: address.to_string(), address, tls: None };
-        (LoadTarget::with_routing(vec![endpoint], RoutingMode::Any, &default_options()).expect("no questions"), store)
+        (
+            LoadTarget::with_routing(vec![endpoint], LoadRoutingMode::Any, &default_options()).expect("no questions"),
+            store,
+        )
     }
 
     fn serve_mock_connection(
@@ -444,8 +447,8 @@ mod tests {
         }
     }
 
-    fn default_options() -> RequestOptions {
-        RequestOptions {
+    fn default_options() -> LoadRequestOptions {
+        LoadRequestOptions {
             command: None,
             protocol: LoadProtocol::Redis,
             value_bytes: 100,
@@ -466,7 +469,7 @@ mod tests {
             read_ratio: 0.5,
             rate: None,
             warm_up: Duration::ZERO,
-            limit: LoadLimit::Requests(2_000),
+            limit: LoadStopCondition::Requests(2_000),
             allow_misses: false,
         }
     }
@@ -482,12 +485,12 @@ mod tests {
     }
 
     #[test]
-    fn load_prefills_and_counts_every_request() {
+    fn bench_prefills_keys_and_counts_every_request() {
         let (target, store) = spawn_mock_redis(MockServerFault::None);
         let filled = prefill_target(&target);
         assert_eq!((filled.tally.writes.len(), filled.tally.failure_count()), (500, 0));
         assert_eq!(store.lock().expect("a store").len(), 500);
-        let options = RequestOptions { replicas: 1, ..default_options() };
+        let options = LoadRequestOptions { replicas: 1, ..default_options() };
         for load in [
             default_load(),
             LoadSpec { options, ..default_load() },
@@ -501,9 +504,9 @@ mod tests {
     }
 
     #[test]
-    fn missing_keys_and_wrong_values_are_failures() {
+    fn bench_counts_missing_keys_and_wrong_values_as_failures() {
         let (target, _) = spawn_mock_redis(MockServerFault::None);
-        let reads = LoadSpec { read_ratio: 1.0, limit: LoadLimit::Requests(100), ..default_load() };
+        let reads = LoadSpec { read_ratio: 1.0, limit: LoadStopCondition::Requests(100), ..default_load() };
         let missing = run_load(&reads, &target).tally;
         assert_eq!((missing.success_count(), missing.failures["no such key"].count), (0, 100));
         let allowed = run_load(&LoadSpec { allow_misses: true, ..reads.clone() }, &target).tally;
@@ -516,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn closed_connection_fails_only_its_own_requests() {
+    fn bench_fails_only_the_requests_of_a_closed_connection() {
         let (target, _) = spawn_mock_redis(MockServerFault::HangsUp(50));
         let outcome = run_load(&LoadSpec { read_ratio: 0.0, ..default_load() }, &target);
         let lost = outcome.tally.failure_count();
@@ -533,7 +536,7 @@ mod tests {
                 pipeline_depth: 1,
                 threads: 1,
                 rate: Some(200.0),
-                limit: LoadLimit::Time(Duration::from_millis(1_200)),
+                limit: LoadStopCondition::Time(Duration::from_millis(1_200)),
                 ..default_load()
             },
             &target,
@@ -546,10 +549,10 @@ mod tests {
     }
 
     #[test]
-    fn unsent_requests_count_as_failures() {
+    fn bench_counts_unsent_requests_as_failures() {
         let (target, _) = spawn_mock_redis(MockServerFault::Stalls(1));
-        let options = RequestOptions { timeout: Duration::from_millis(200), ..default_options() };
-        let limit = LoadLimit::Time(Duration::from_millis(100));
+        let options = LoadRequestOptions { timeout: Duration::from_millis(200), ..default_options() };
+        let limit = LoadStopCondition::Time(Duration::from_millis(100));
         let load =
             LoadSpec { options, read_ratio: 0.0, pipeline_depth: 1, rate: Some(1_000.0), limit, ..default_load() };
         let tally = run_load(&load, &target).tally;
@@ -559,11 +562,11 @@ mod tests {
     }
 
     #[test]
-    fn samples_are_contiguous_and_cover_all_responses() {
+    fn bench_time_samples_are_contiguous_and_cover_all_responses() {
         let (target, _) = spawn_mock_redis(MockServerFault::None);
         let time = Duration::from_millis(500);
         let warm_up = Duration::from_millis(50);
-        let load = LoadSpec { read_ratio: 0.0, limit: LoadLimit::Time(time), warm_up, ..default_load() };
+        let load = LoadSpec { read_ratio: 0.0, limit: LoadStopCondition::Time(time), warm_up, ..default_load() };
         let mut seen = Vec::new();
         let outcome = load.run(&target, &AtomicBool::new(false), |point| seen.push(*point));
         let outcome = outcome.expect("it runs");
@@ -572,9 +575,9 @@ mod tests {
     }
 
     #[test]
-    fn load_ends_when_interrupted() {
+    fn bench_load_ends_when_interrupted() {
         let (target, _) = spawn_mock_redis(MockServerFault::None);
-        let endless = LoadSpec { limit: LoadLimit::Requests(u64::MAX), read_ratio: 0.0, ..default_load() };
+        let endless = LoadSpec { limit: LoadStopCondition::Requests(u64::MAX), read_ratio: 0.0, ..default_load() };
         let stop = AtomicBool::new(false);
         let outcome = endless.run(&target, &stop, |_| stop.store(true, Ordering::Relaxed));
         assert!(outcome.expect("it runs").is_interrupted);

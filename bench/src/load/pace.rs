@@ -24,7 +24,7 @@ use crate::clock::{self, Nanos, SECOND};
 use crate::units;
 
 #[derive(Clone, Debug)]
-pub(crate) struct RequestSchedule {
+pub(crate) struct LoadPacingSchedule {
     pub(crate) start: Nanos,
     /// The end of the warm-up.
     pub(crate) measure_from: Nanos,
@@ -37,7 +37,7 @@ pub(crate) struct RequestSchedule {
     pub(crate) taken: u64,
 }
 
-impl RequestSchedule {
+impl LoadPacingSchedule {
     /// Returns when the next request is due, which may have been long ago. In a closed loop that is now.
     pub(crate) fn next_due(&self, now: Nanos) -> Nanos {
         match self.interval {
@@ -115,10 +115,10 @@ impl SocketPoller {
 mod tests {
     use super::*;
     use crate::clock::{MILLISECOND, SECOND};
-    use crate::tally::RequestStats;
+    use crate::tally::LoadTally;
 
-    fn test_schedule(per_second: Option<f64>) -> RequestSchedule {
-        RequestSchedule {
+    fn test_schedule(per_second: Option<f64>) -> LoadPacingSchedule {
+        LoadPacingSchedule {
             start: SECOND,
             measure_from: 2 * SECOND,
             end: 5 * SECOND,
@@ -130,18 +130,18 @@ mod tests {
 
     #[test]
     fn closed_loop_requests_are_due_immediately() {
-        let mut pace = RequestSchedule { remaining: 2, ..test_schedule(None) };
+        let mut pace = LoadPacingSchedule { remaining: 2, ..test_schedule(None) };
         assert_eq!(pace.take_due(SECOND), Some(SECOND), "the warm-up is not counted");
         let times = [2 * SECOND, 3 * SECOND, 4 * SECOND];
         assert_eq!(times.map(|now| pace.take_due(now)), [Some(times[0]), Some(times[1]), None]);
         assert!(pace.is_finished(4 * SECOND));
-        assert_eq!(RequestSchedule { remaining: 9, ..pace }.take_due(5 * SECOND), None, "the time is over");
+        assert_eq!(LoadPacingSchedule { remaining: 9, ..pace }.take_due(5 * SECOND), None, "the time is over");
     }
 
     /// One client, a server that takes a millisecond, and stands still for a second.
     #[test]
     fn server_stall_shows_in_tail_latency() {
-        let (mut pace, mut tally) = (test_schedule(Some(500.0)), RequestStats::new());
+        let (mut pace, mut tally) = (test_schedule(Some(500.0)), LoadTally::new());
         let mut now = SECOND;
         while !pace.is_finished(now) {
             now = now.max(pace.next_due(now));
@@ -162,11 +162,11 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_were_never_sent_are_counted() {
+    fn bench_pacer_counts_due_requests_that_were_never_sent() {
         let mut pace = test_schedule(Some(1_000.0));
         (0..2_500).for_each(|_| assert!(pace.take_due(4 * SECOND).is_some()));
         // Four seconds of requests, one of them warm-up; 2,500 were taken.
         assert_eq!(pace.overdue_count(9 * SECOND), 1_500);
-        assert_eq!(RequestSchedule { interval: None, ..pace }.overdue_count(4 * SECOND), 0);
+        assert_eq!(LoadPacingSchedule { interval: None, ..pace }.overdue_count(4 * SECOND), 0);
     }
 }

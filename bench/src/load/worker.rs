@@ -14,37 +14,39 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 
 use super::client::LoadClient;
-use super::pace::{RequestSchedule, SocketPoller, TIMER_TOKEN};
+use super::pace::{LoadPacingSchedule, SocketPoller, TIMER_TOKEN};
 use crate::clock::{self, MILLISECOND, Nanos};
 use crate::keys::KeyGenerator;
-use crate::tally::RequestStats;
+use crate::tally::LoadTally;
 use crate::target::LoadTarget;
 use crate::units;
-use crate::wire::{ExpectedResponse, MalformedResponse, RequestCodec, RequestFailure, ResponseVerdict};
+use crate::wire::{
+    ExpectedLoadResponseKind, LoadRequestCodec, LoadRequestFailure, LoadResponseVerdict, MalformedResponse,
+};
 
 const RECONNECT_BACKOFF: Nanos = 100 * MILLISECOND;
 const EVENTS_PER_POLL: usize = 1_024;
 const READ_BUFFER_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct WorkerConfig<'a> {
+pub(super) struct LoadWorkerConfig<'a> {
     pub(super) target: &'a LoadTarget,
     /// One for each server.
-    pub(super) codecs: &'a [RequestCodec],
+    pub(super) codecs: &'a [LoadRequestCodec],
     pub(super) pipeline_depth: usize,
     pub(super) read_ratio: f64,
     pub(super) allow_misses: bool,
     pub(super) timeout: Nanos,
     /// Where the threads publish their counts at each tick.
-    pub(super) shared_tally: &'a Mutex<RequestStats>,
+    pub(super) shared_tally: &'a Mutex<LoadTally>,
     pub(super) tick: Nanos,
     pub(super) stop: &'a AtomicBool,
 }
 
 #[derive(Debug)]
 pub(super) struct LoadWorker<'a> {
-    config: WorkerConfig<'a>,
-    schedule: RequestSchedule,
+    config: LoadWorkerConfig<'a>,
+    schedule: LoadPacingSchedule,
     keys: KeyGenerator,
     random: SmallRng,
     clients: Vec<LoadClient>,
@@ -53,7 +55,7 @@ pub(super) struct LoadWorker<'a> {
     idle: VecDeque<usize>,
     /// Clients whose connection broke, and when they may retry.
     backing_off: VecDeque<(Nanos, usize)>,
-    tally: RequestStats,
+    tally: LoadTally,
     poller: SocketPoller,
     buffer: Vec<u8>,
     plaintext: Vec<u8>,
@@ -62,8 +64,8 @@ pub(super) struct LoadWorker<'a> {
 impl<'a> LoadWorker<'a> {
     /// Connects `clients`.
     pub(super) fn new(
-        config: WorkerConfig<'a>,
-        schedule: RequestSchedule,
+        config: LoadWorkerConfig<'a>,
+        schedule: LoadPacingSchedule,
         (keys, random): (KeyGenerator, SmallRng),
         (mut clients, connections_per_client): (Vec<LoadClient>, usize),
     ) -> io::Result<Self> {
@@ -78,7 +80,7 @@ impl<'a> LoadWorker<'a> {
             backing_off: VecDeque::new(),
             clients,
             connections_per_client,
-            tally: RequestStats::new(),
+            tally: LoadTally::new(),
             poller,
             buffer: vec![0; READ_BUFFER_BYTES],
             plaintext: Vec::new(),
@@ -144,14 +146,14 @@ impl<'a> LoadWorker<'a> {
         if !self.config.stop.load(Ordering::Relaxed) {
             let lost: u64 = self.clients.iter().map(|it| it.pending_count_since(self.schedule.measure_from)).sum();
             self.tally.record_failures(&self.timeout_failure(), lost);
-            let late = RequestFailure::new("never sent", "the servers did not keep up with --rate");
+            let late = LoadRequestFailure::new("never sent", "the servers did not keep up with --rate");
             self.tally.record_failures(&late, self.schedule.overdue_count(clock::now()));
         }
         self.publish_tally();
     }
 
-    fn timeout_failure(&self) -> RequestFailure {
-        RequestFailure::new(format!("no response within {}", units::format_latency(self.config.timeout)), "")
+    fn timeout_failure(&self) -> LoadRequestFailure {
+        LoadRequestFailure::new(format!("no response within {}", units::format_latency(self.config.timeout)), "")
     }
 
     /// Starts a batch on each idle client, as long as requests are due.
@@ -193,13 +195,13 @@ impl<'a> LoadWorker<'a> {
             };
             let wire = &self.config.codecs[to];
             let is_write = self.config.read_ratio <= self.random.random::<f64>();
-            let asked = if is_write { ExpectedResponse::Write } else { ExpectedResponse::Read(digits) };
+            let asked = if is_write { ExpectedLoadResponseKind::Write } else { ExpectedLoadResponseKind::Read(digits) };
             if server.is_none() {
                 // Noted first, so that it is counted if there is no connection.
                 client.pending.push_back((asked, due));
                 if !client.select_connection(to, self.poller.registry())? && !wire.greeting.is_empty() {
                     client.out.extend_from_slice(&wire.greeting);
-                    client.pending.push_front((ExpectedResponse::Greeting, due));
+                    client.pending.push_front((ExpectedLoadResponseKind::Greeting, due));
                 }
             } else {
                 client.pending.push_back((asked, due));
@@ -211,7 +213,7 @@ impl<'a> LoadWorker<'a> {
         let wait = server.map_or(&[][..], |server| &self.config.codecs[server].wait[..]);
         if writes && !wait.is_empty() {
             client.out.extend_from_slice(wait);
-            client.pending.push_back((ExpectedResponse::Wait, now));
+            client.pending.push_back((ExpectedLoadResponseKind::Wait, now));
         }
         Ok(server.is_some())
     }
@@ -276,7 +278,13 @@ impl<'a> LoadWorker<'a> {
 
     /// Parses the received responses. Returns whether the batch is complete. `is_last`: the server
     /// closed the connection after them.
-    fn check_responses(&mut self, id: usize, fresh: &[u8], is_last: bool, now: Nanos) -> Result<bool, RequestFailure> {
+    fn check_responses(
+        &mut self,
+        id: usize,
+        fresh: &[u8],
+        is_last: bool,
+        now: Nanos,
+    ) -> Result<bool, LoadRequestFailure> {
         let client = &mut self.clients[id];
         let wire = &self.config.codecs[client.current_server()];
         let mut joined = std::mem::take(&mut client.partial);
@@ -289,7 +297,7 @@ impl<'a> LoadWorker<'a> {
         while let Some((asked, due)) = client.pending.front().copied() {
             let response = wire.check_response(&bytes[at..], asked);
             let response =
-                response.map_err(|MalformedResponse(what)| RequestFailure::new("a malformed response", what))?;
+                response.map_err(|MalformedResponse(what)| LoadRequestFailure::new("a malformed response", what))?;
             let Some(response) = response else {
                 if is_joined {
                     joined.drain(..at);
@@ -302,7 +310,7 @@ impl<'a> LoadWorker<'a> {
             at += response.total_bytes;
             closes |= response.closes_connection;
             client.pending.pop_front();
-            let counts = ResponseRecorder {
+            let counts = LoadResponseTallier {
                 measure_from: self.schedule.measure_from,
                 allow_misses: self.config.allow_misses,
                 now,
@@ -311,7 +319,7 @@ impl<'a> LoadWorker<'a> {
             counts.record(&mut self.tally, (asked, due), response.verdict, held);
         }
         if at < bytes.len() {
-            return Err(RequestFailure::new("more responses than requests", ""));
+            return Err(LoadRequestFailure::new("more responses than requests", ""));
         }
         if closes {
             client.close_connection(client.current);
@@ -320,7 +328,7 @@ impl<'a> LoadWorker<'a> {
     }
 
     /// Counts a client's pending requests as failed, and backs off.
-    fn fail_pending(&mut self, id: usize, wrong: &RequestFailure, now: Nanos) {
+    fn fail_pending(&mut self, id: usize, wrong: &LoadRequestFailure, now: Nanos) {
         let client = &mut self.clients[id];
         // What went wrong behind the last answer is one failure, too.
         let lost = client.pending_count_since(self.schedule.measure_from).max(u64::from(client.is_idle()));
@@ -332,19 +340,19 @@ impl<'a> LoadWorker<'a> {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct ResponseRecorder {
+struct LoadResponseTallier {
     measure_from: Nanos,
     allow_misses: bool,
     now: Nanos,
 }
 
-impl ResponseRecorder {
+impl LoadResponseTallier {
     /// `held`: where writes wait until enough replicas have them.
     fn record(
         self,
-        tally: &mut RequestStats,
-        (asked, due): (ExpectedResponse, Nanos),
-        verdict: ResponseVerdict,
+        tally: &mut LoadTally,
+        (asked, due): (ExpectedLoadResponseKind, Nanos),
+        verdict: LoadResponseVerdict,
         held: Option<&mut Vec<Nanos>>,
     ) {
         let Self { measure_from, allow_misses, now } = self;
@@ -356,32 +364,32 @@ impl ResponseRecorder {
             }
         };
         match (asked, verdict, held) {
-            (ExpectedResponse::Greeting, ResponseVerdict::Correct, _) => {}
-            (ExpectedResponse::Write, ResponseVerdict::Correct, Some(held)) => held.push(due),
-            (ExpectedResponse::Wait, ResponseVerdict::Correct, Some(held)) => {
+            (ExpectedLoadResponseKind::Greeting, LoadResponseVerdict::Correct, _) => {}
+            (ExpectedLoadResponseKind::Write, LoadResponseVerdict::Correct, Some(held)) => held.push(due),
+            (ExpectedLoadResponseKind::Wait, LoadResponseVerdict::Correct, Some(held)) => {
                 held.drain(..).for_each(|due| right(true, due));
             }
-            (ExpectedResponse::Wait, ResponseVerdict::Failed(wrong), Some(held)) => {
+            (ExpectedLoadResponseKind::Wait, LoadResponseVerdict::Failed(wrong), Some(held)) => {
                 let lost = held.drain(..).filter(|due| measure_from <= *due).count();
                 tally.record_failures(&wrong, lost as u64);
             }
-            (_, ResponseVerdict::Correct, _) => right(asked == ExpectedResponse::Write, due),
-            (_, ResponseVerdict::Miss, _) if allow_misses => {
+            (_, LoadResponseVerdict::Correct, _) => right(asked == ExpectedLoadResponseKind::Write, due),
+            (_, LoadResponseVerdict::Miss, _) if allow_misses => {
                 right(false, due);
                 tally.misses += u64::from(measure_from <= due);
             }
-            (_, ResponseVerdict::Miss, _) => {
-                let wrong = RequestFailure::new("no such key", "it was written earlier");
+            (_, LoadResponseVerdict::Miss, _) => {
+                let wrong = LoadRequestFailure::new("no such key", "it was written earlier");
                 tally.record_failures(&wrong, u64::from(measure_from <= due));
             }
-            (_, ResponseVerdict::Failed(wrong), _) => tally.record_failures(&wrong, u64::from(measure_from <= due)),
+            (_, LoadResponseVerdict::Failed(wrong), _) => tally.record_failures(&wrong, u64::from(measure_from <= due)),
         }
     }
 }
 
-fn connection_failure(error: &io::Error) -> RequestFailure {
+fn connection_failure(error: &io::Error) -> LoadRequestFailure {
     if error.kind() == ErrorKind::UnexpectedEof {
-        return RequestFailure::new("the connection was closed", "before the response");
+        return LoadRequestFailure::new("the connection was closed", "before the response");
     }
-    RequestFailure::new("the connection broke", error.to_string())
+    LoadRequestFailure::new("the connection broke", error.to_string())
 }

@@ -12,9 +12,9 @@ use hdrhistogram::iterators::IterationValue;
 use serde::Serialize;
 
 use crate::clock;
-use crate::load::{KeyDistribution, LoadLimit, LoadResult, LoadSpec, TimeSeriesPoint};
+use crate::load::{KeyDistribution, LoadResult, LoadSpec, LoadStopCondition, TimeSeriesPoint};
 use crate::machine;
-use crate::target::{LoadTarget, RoutingMode};
+use crate::target::{LoadRoutingMode, LoadTarget};
 use crate::units::{self, format_three_digits, format_with_commas, sanitize_for_terminal};
 use crate::wire::LoadProtocol;
 
@@ -29,7 +29,7 @@ const REPORTED_QUANTILES: [f64; 6] = [0.5, 0.9, 0.99, 0.999, 0.9999, 1.0];
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct LoadReport {
     pub(crate) version: &'static str,
-    pub(crate) load: LoadSummary,
+    pub(crate) load: ReportedLoadParameters,
     /// From the end of the warm-up to the last answer.
     pub(crate) seconds: f64,
     pub(crate) interrupted: bool,
@@ -38,18 +38,18 @@ pub(crate) struct LoadReport {
     pub(crate) all: LatencySummary,
     /// Reads that found no key, where that may be. They are among the reads.
     pub(crate) absent: u64,
-    pub(crate) failures: Vec<FailureSummary>,
-    pub(crate) generator: GeneratorUsage,
+    pub(crate) failures: Vec<LoadFailureSummary>,
+    pub(crate) generator: LoadGeneratorCpuUsage,
     /// What was seen over time.
     pub(crate) points: Vec<TimeSeriesPoint>,
 }
 
 /// What was asked for.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct LoadSummary {
+pub(crate) struct ReportedLoadParameters {
     pub(crate) protocol: LoadProtocol,
     pub(crate) endpoints: Vec<String>,
-    pub(crate) route: RoutingMode,
+    pub(crate) route: LoadRoutingMode,
     pub(crate) connections: usize,
     pub(crate) depth: usize,
     pub(crate) threads: usize,
@@ -84,7 +84,7 @@ pub(crate) struct LatencyQuantile {
 
 /// Failures of a kind.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct FailureSummary {
+pub(crate) struct LoadFailureSummary {
     pub(crate) what: String,
     pub(crate) count: u64,
     pub(crate) example: String,
@@ -92,7 +92,7 @@ pub(crate) struct FailureSummary {
 
 /// What measuring took of the machine.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) struct GeneratorUsage {
+pub(crate) struct LoadGeneratorCpuUsage {
     /// How many processors this program kept busy.
     pub(crate) processors: f64,
     /// How busy its busiest thread was. Near 1 the servers may have waited for it.
@@ -135,14 +135,14 @@ impl LoadReport {
     pub(crate) fn new(load: &LoadSpec, target: &LoadTarget, outcome: &LoadResult) -> Self {
         let seconds = clock::to_seconds(outcome.elapsed.max(1));
         let tally = &outcome.tally;
-        let failures = tally.failures.iter().map(|(what, failure)| FailureSummary {
+        let failures = tally.failures.iter().map(|(what, failure)| LoadFailureSummary {
             what: what.clone(),
             count: failure.count,
             example: failure.example.clone(),
         });
         Self {
             version: env!("CARGO_PKG_VERSION"),
-            load: LoadSummary::new(load, target),
+            load: ReportedLoadParameters::new(load, target),
             seconds,
             interrupted: outcome.is_interrupted,
             reads: LatencySummary::new(&tally.reads, seconds),
@@ -150,7 +150,7 @@ impl LoadReport {
             all: LatencySummary::new(&tally.combined_latencies(), seconds),
             absent: tally.misses,
             failures: failures.collect(),
-            generator: GeneratorUsage {
+            generator: LoadGeneratorCpuUsage {
                 processors: outcome.generator_cpus,
                 busiest_thread: outcome.busiest_thread,
                 machine_processors: machine::available_cpus(),
@@ -196,7 +196,7 @@ impl LoadReport {
     }
 }
 
-impl LoadSummary {
+impl ReportedLoadParameters {
     fn new(load: &LoadSpec, target: &LoadTarget) -> Self {
         let (keys, zipf) = match &load.distribution {
             KeyDistribution::Uniform(count) => (*count, None),
@@ -206,7 +206,7 @@ impl LoadSummary {
         Self {
             protocol: load.options.protocol,
             endpoints: target.endpoints.iter().map(|endpoint| endpoint.name.clone()).collect(),
-            route: if target.leaders.is_some() { RoutingMode::Leader } else { RoutingMode::Any },
+            route: if target.leaders.is_some() { LoadRoutingMode::Leader } else { LoadRoutingMode::Any },
             connections: load.connections,
             depth: load.pipeline_depth,
             threads: load.threads,
@@ -226,7 +226,7 @@ impl LoadSummary {
             LoadProtocol::Etcd => "etcd's JSON gateway",
             LoadProtocol::Redis => "the Redis protocol",
         };
-        let route = if self.route == RoutingMode::Leader { ", each key at its leader" } else { "" };
+        let route = if self.route == LoadRoutingMode::Leader { ", each key at its leader" } else { "" };
         let pace = match self.rate {
             None => "as fast as possible".to_owned(),
             Some(rate) => {
@@ -250,7 +250,7 @@ impl LoadSummary {
     }
 }
 
-impl GeneratorUsage {
+impl LoadGeneratorCpuUsage {
     fn to_text(self) -> String {
         let Self { processors, busiest_thread, machine_processors, machine_busy } = self;
         let mut text = format!(
@@ -266,10 +266,10 @@ impl GeneratorUsage {
     }
 }
 
-pub(crate) fn format_progress_line(point: &TimeSeriesPoint, length: LoadLimit) -> String {
+pub(crate) fn format_progress_line(point: &TimeSeriesPoint, length: LoadStopCondition) -> String {
     let whole = match length {
-        LoadLimit::Time(time) => format!(" of {} s", format_three_digits(time.as_secs_f64())),
-        LoadLimit::Requests(_) => " s".to_owned(),
+        LoadStopCondition::Time(time) => format!(" of {} s", format_three_digits(time.as_secs_f64())),
+        LoadStopCondition::Requests(_) => " s".to_owned(),
     };
     let latency = |us: f64| units::format_latency(units::round_to_u64(us * 1e3));
     format!(
@@ -304,10 +304,10 @@ pub(crate) mod tests {
         let all = LatencySummary::new(&latencies, 10.0);
         LoadReport {
             version: "0.0.0",
-            load: LoadSummary {
+            load: ReportedLoadParameters {
                 protocol: LoadProtocol::Http,
                 endpoints: vec!["127.0.0.1:7301".to_owned(), "<b>&:7302".to_owned()],
-                route: RoutingMode::Leader,
+                route: LoadRoutingMode::Leader,
                 connections: 64,
                 depth: 1,
                 threads: 1,
@@ -325,12 +325,12 @@ pub(crate) mod tests {
             writes: LatencySummary::new(&Histogram::new(3).expect("bounds"), 10.0),
             all,
             absent: 3,
-            failures: vec![FailureSummary {
+            failures: vec![LoadFailureSummary {
                 what: "503 no-leader".to_owned(),
                 count: 12,
                 example: "shard s3 has \x1b[31m<none>".to_owned(),
             }],
-            generator: GeneratorUsage {
+            generator: LoadGeneratorCpuUsage {
                 processors: 0.95,
                 busiest_thread: 0.95,
                 machine_processors: 2,
@@ -360,7 +360,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn json_report_has_the_same_figures() {
+    fn bench_json_report_has_the_figures_of_the_text_report() {
         let report = serde_json::to_value(sample_report()).expect("JSON");
         assert_eq!(report["load"]["protocol"], "http");
         assert_eq!(report["all"]["quantiles"][2]["quantile"], 0.99);

@@ -132,7 +132,7 @@ mod tests {
     use crate::report::tests::sample_report;
 
     #[test]
-    fn html_page_is_self_contained_and_escaped() {
+    fn bench_html_report_is_self_contained_and_escaped() {
         let page = render_html_page(&sample_report());
         for part in ["&lt;b&gt;&amp;:7302", "shard s3 has \x1b[31m&lt;none&gt;", "class=\"line p99\"", "99.9 %"] {
             assert!(page.contains(part), "no {part:?} in\n{page}");
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn html_page_renders_without_responses() {
+    fn bench_html_report_renders_for_a_run_without_responses() {
         let mut report = sample_report();
         report.points.clear();
         report.all = report.writes.clone();

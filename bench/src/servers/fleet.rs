@@ -1,40 +1,40 @@
 //! One cluster of running servers.
 
-use super::process::BenchServer;
-use super::site::ServerWorkspace;
-use super::spec::ServerKind;
+use super::process::BenchServerProcess;
+use super::site::BenchScratchSpace;
+use super::spec::BenchedSystemKind;
 use crate::clock::{self, Nanos};
 use crate::error::BenchError;
 use crate::machine::ProcessUsage;
-use crate::target::{LoadTarget, RoutingMode, ServerEndpoint};
-use crate::wire::{LoadProtocol, RequestOptions};
+use crate::target::{LoadRoutingMode, LoadTarget, ServerEndpoint};
+use crate::wire::{LoadProtocol, LoadRequestOptions};
 
 /// The processes of one system under test. Dropping it kills them.
 #[derive(Debug)]
-pub(crate) struct ServerGroup {
+pub(crate) struct BenchServerFleet {
     pub(crate) name: String,
-    pub(crate) kind: ServerKind,
-    pub(super) servers: Vec<BenchServer>,
-    pub(super) listeners: Vec<ProtocolEndpoints>,
+    pub(crate) kind: BenchedSystemKind,
+    pub(super) servers: Vec<BenchServerProcess>,
+    pub(super) listeners: Vec<FleetListener>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct ProtocolEndpoints {
+pub(super) struct FleetListener {
     pub(super) protocol: LoadProtocol,
     /// The routing that clients of this listener use. `None`: any.
-    pub(super) route: Option<RoutingMode>,
+    pub(super) route: Option<LoadRoutingMode>,
     pub(super) endpoints: Vec<ServerEndpoint>,
 }
 
-impl ServerGroup {
+impl BenchServerFleet {
     /// Returns the endpoints that speak one of `protocols` with this routing.
     pub(crate) fn target_for(
         &self,
         protocols: &[LoadProtocol],
-        route: RoutingMode,
-        shape: &RequestOptions,
-    ) -> Result<(LoadTarget, RequestOptions), BenchError> {
-        let fits = |listener: &&ProtocolEndpoints| {
+        route: LoadRoutingMode,
+        shape: &LoadRequestOptions,
+    ) -> Result<(LoadTarget, LoadRequestOptions), BenchError> {
+        let fits = |listener: &&FleetListener| {
             protocols.contains(&listener.protocol) && listener.route.is_none_or(|only| only == route)
         };
         let listener =
@@ -42,10 +42,11 @@ impl ServerGroup {
                 BenchError::usage(format!("{} does not support {protocols:?}", self.name), "see --help")
             })?;
         // Servers that stand alone, and followers that only copy, have nobody to route to.
-        let leads = matches!(self.kind, ServerKind::Steadfast | ServerKind::Etcd) && route == RoutingMode::Leader;
-        let route = if leads { RoutingMode::Leader } else { RoutingMode::Any };
-        let replicas = u32::from(self.kind == ServerKind::Redis);
-        let shape = RequestOptions { protocol: listener.protocol, replicas, ..shape.clone() };
+        let leads = matches!(self.kind, BenchedSystemKind::Steadfast | BenchedSystemKind::Etcd)
+            && route == LoadRoutingMode::Leader;
+        let route = if leads { LoadRoutingMode::Leader } else { LoadRoutingMode::Any };
+        let replicas = u32::from(self.kind == BenchedSystemKind::Redis);
+        let shape = LoadRequestOptions { protocol: listener.protocol, replicas, ..shape.clone() };
         Ok((LoadTarget::with_routing(listener.endpoints.clone(), route, &shape)?, shape))
     }
 
@@ -62,9 +63,9 @@ impl ServerGroup {
     /// `None` if the servers do not report it.
     pub(crate) fn log_sync_count(&self) -> Option<f64> {
         let name = match self.kind {
-            ServerKind::Steadfast => "steadfast_log_syncs_total",
-            ServerKind::Etcd => "etcd_disk_wal_fsync_duration_seconds_count",
-            ServerKind::Redis | ServerKind::RedisStandalone | ServerKind::Bare => return None,
+            BenchedSystemKind::Steadfast => "steadfast_log_syncs_total",
+            BenchedSystemKind::Etcd => "etcd_disk_wal_fsync_duration_seconds_count",
+            BenchedSystemKind::Redis | BenchedSystemKind::RedisStandalone | BenchedSystemKind::Bare => return None,
         };
         let metrics = self.listeners.first()?.endpoints.iter().map(|endpoint| {
             let text = String::from_utf8(endpoint.http_request("/metrics", None, "").ok()?).ok()?;
@@ -75,9 +76,9 @@ impl ServerGroup {
     }
 
     /// Restarts the last node gracefully and returns how long it took to be ready.
-    pub(crate) fn restart_one_server(&mut self, site: &ServerWorkspace<'_>) -> Result<Nanos, BenchError> {
+    pub(crate) fn restart_one_server(&mut self, site: &BenchScratchSpace<'_>) -> Result<Nanos, BenchError> {
         let endpoint = self.listeners.first().and_then(|listener| listener.endpoints.last());
-        let last = self.servers.last_mut().zip(endpoint).filter(|_| self.kind == ServerKind::Steadfast);
+        let last = self.servers.last_mut().zip(endpoint).filter(|_| self.kind == BenchedSystemKind::Steadfast);
         let (server, endpoint) =
             last.ok_or_else(|| BenchError::usage("only steadfast nodes can be restarted", "see --help"))?;
         server.process.terminate();

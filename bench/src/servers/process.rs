@@ -15,13 +15,13 @@ use crate::error::BenchError;
 
 /// A running server. Dropping it kills it.
 #[derive(Debug)]
-pub(super) struct BenchServer {
+pub(super) struct BenchServerProcess {
     name: String,
     command: Command,
     pub(super) process: ServerProcess,
 }
 
-impl BenchServer {
+impl BenchServerProcess {
     pub(super) fn start(name: String, command: Command, folder: &Path) -> Result<Self, BenchError> {
         let mut server = Self { name, command, process: ServerProcess::new(folder.join("log")) };
         fs::create_dir_all(folder).map_err(|error| server.start_error(&error))?;

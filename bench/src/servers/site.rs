@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use steadfast_cli::launch::{ReadinessError, ScratchDir, block_until_ready};
 
-use super::process::{BenchServer, self_subcommand};
+use super::process::{BenchServerProcess, self_subcommand};
 use crate::clock;
 use crate::error::BenchError;
 use crate::tally::new_latency_histogram;
@@ -18,7 +18,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 const IN_MEMORY_FS_TYPES: [i64; 2] = [0x0102_1994, 0x8584_58f6];
 
 #[derive(Debug)]
-pub(crate) struct ServerWorkspace<'a> {
+pub(crate) struct BenchScratchSpace<'a> {
     scratch: ScratchDir,
     /// Set to interrupt everything.
     pub(crate) stop: &'a AtomicBool,
@@ -31,7 +31,7 @@ pub(crate) struct DiskSyncLatency {
     pub(crate) sync_p99_us: f64,
 }
 
-impl<'a> ServerWorkspace<'a> {
+impl<'a> BenchScratchSpace<'a> {
     /// Makes a directory in `parent`, which must be on a disk.
     pub(crate) fn new(parent: &Path, stop: &'a AtomicBool) -> Result<Self, BenchError> {
         let scratch = ScratchDir::create(self_subcommand("scratch").arg(parent)).map_err(|error| {
@@ -82,7 +82,7 @@ impl<'a> ServerWorkspace<'a> {
     /// Polls until `probe` succeeds. Fails if a server exits, on timeout, or if interrupted.
     pub(super) fn wait_until(
         &self,
-        servers: &mut [BenchServer],
+        servers: &mut [BenchServerProcess],
         what: &str,
         mut probe: impl FnMut() -> Result<(), String>,
     ) -> Result<(), BenchError> {
@@ -90,7 +90,9 @@ impl<'a> ServerWorkspace<'a> {
         let probe = || if self.stop.load(Ordering::Relaxed) { Ok(()) } else { probe() };
         match block_until_ready(&processes, STARTUP_TIMEOUT, probe) {
             Ok(()) => self.check_interrupted(),
-            Err(ReadinessError::Exited) => Err(servers.iter_mut().find_map(BenchServer::reap).expect("one has exited")),
+            Err(ReadinessError::Exited) => {
+                Err(servers.iter_mut().find_map(BenchServerProcess::reap).expect("one has exited"))
+            }
             Err(ReadinessError::TimedOut(missing)) => Err(BenchError::unavailable(
                 format!("{what}, but not within {} s: {missing}", STARTUP_TIMEOUT.as_secs()),
                 "check whether the machine is busy, then try again",

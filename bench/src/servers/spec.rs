@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ServerKind {
+pub(crate) enum BenchedSystemKind {
     Steadfast,
     Etcd,
     /// A primary with two replicas, all of which sync each write before replying.
@@ -16,9 +16,9 @@ pub(crate) enum ServerKind {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ServerSpec {
+pub(crate) struct BenchServerSpec {
     pub(crate) name: String,
-    pub(crate) kind: ServerKind,
+    pub(crate) kind: BenchedSystemKind,
     /// `None`: search for the program.
     pub(crate) binary: Option<PathBuf>,
     pub(crate) shards: u32,
@@ -30,16 +30,16 @@ pub(crate) struct ServerSpec {
     pub(crate) settings: Vec<(String, String)>,
 }
 
-impl FromStr for ServerSpec {
+impl FromStr for BenchServerSpec {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, settings) = text.split_once(':').unwrap_or((text, ""));
         let kind = match name {
-            "steadfast" => ServerKind::Steadfast,
-            "etcd" => ServerKind::Etcd,
-            "redis" => ServerKind::Redis,
-            "bare" => ServerKind::Bare,
+            "steadfast" => BenchedSystemKind::Steadfast,
+            "etcd" => BenchedSystemKind::Etcd,
+            "redis" => BenchedSystemKind::Redis,
+            "bare" => BenchedSystemKind::Bare,
             _ => return Err("it must be steadfast, etcd, redis or bare".to_owned()),
         };
         let mut spec = Self {
@@ -57,7 +57,7 @@ impl FromStr for ServerSpec {
             let no_number = |_| format!("{key} is a number");
             match key {
                 "binary" => spec.binary = Some(value.into()),
-                _ if kind != ServerKind::Steadfast => {
+                _ if kind != BenchedSystemKind::Steadfast => {
                     return Err(format!("{} takes only binary=PATH", kind.name()));
                 }
                 "shards" => spec.shards = value.parse().map_err(no_number)?,
@@ -77,7 +77,7 @@ impl FromStr for ServerSpec {
     }
 }
 
-impl ServerKind {
+impl BenchedSystemKind {
     fn name(self) -> &'static str {
         match self {
             Self::Steadfast => "steadfast",
@@ -88,13 +88,14 @@ impl ServerKind {
     }
 }
 
-impl ServerSpec {
+impl BenchServerSpec {
     /// Redis is measured in two forms: replicated and standalone.
     pub(crate) fn expand_variants(self) -> Vec<Self> {
-        if self.kind != ServerKind::Redis {
+        if self.kind != BenchedSystemKind::Redis {
             return vec![self];
         }
-        let alone = Self { name: format!("{} alone", self.name), kind: ServerKind::RedisStandalone, ..self.clone() };
+        let alone =
+            Self { name: format!("{} alone", self.name), kind: BenchedSystemKind::RedisStandalone, ..self.clone() };
         vec![self, alone]
     }
 }
@@ -104,14 +105,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn server_specs_parse_with_their_settings() {
-        let spec: ServerSpec = "steadfast:shards=48,nodes=1,segment_bytes=16MiB".parse().expect("good");
+    fn bench_server_specs_parse_with_their_settings() {
+        let spec: BenchServerSpec = "steadfast:shards=48,nodes=1,segment_bytes=16MiB".parse().expect("good");
         assert_eq!((spec.shards, spec.nodes), (48, 1));
         assert_eq!(spec.settings, [("STEADFAST_SEGMENT_BYTES".to_owned(), "16MiB".to_owned())]);
-        let redis: ServerSpec = "redis:binary=/opt/redis".parse().expect("good");
+        let redis: BenchServerSpec = "redis:binary=/opt/redis".parse().expect("good");
         assert_eq!(redis.expand_variants().len(), 2);
         for bad in ["", "mysql", "etcd:shards=1", "steadfast:shards=0", "steadfast:nodes=2", "steadfast:x"] {
-            assert!(bad.parse::<ServerSpec>().is_err(), "{bad}");
+            assert!(bad.parse::<BenchServerSpec>().is_err(), "{bad}");
         }
     }
 }

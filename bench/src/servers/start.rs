@@ -8,30 +8,33 @@ use steadfast_cli::api::routing::Routing;
 use steadfast_cli::command::tool;
 use steadfast_cli::launch::{find_free_port_range, node_start_args};
 
-use super::fleet::{ProtocolEndpoints, ServerGroup};
-use super::process::{BenchServer, die_with_parent_command, steadfast_command};
-use super::site::ServerWorkspace;
-use super::spec::{ServerKind, ServerSpec};
+use super::fleet::{BenchServerFleet, FleetListener};
+use super::process::{BenchServerProcess, die_with_parent_command, steadfast_command};
+use super::site::BenchScratchSpace;
+use super::spec::{BenchServerSpec, BenchedSystemKind};
 use crate::error::BenchError;
-use crate::target::{RoutingMode, ServerEndpoint, load_tls_config};
+use crate::target::{LoadRoutingMode, ServerEndpoint, load_tls_config};
 use crate::wire::LoadProtocol;
 use crate::{machine, units};
 
-pub(crate) fn start_server_group(spec: &ServerSpec, site: &ServerWorkspace<'_>) -> Result<ServerGroup, BenchError> {
+pub(crate) fn start_server_group(
+    spec: &BenchServerSpec,
+    site: &BenchScratchSpace<'_>,
+) -> Result<BenchServerFleet, BenchError> {
     let (servers, listeners) = match spec.kind {
-        ServerKind::Steadfast => start_steadfast(spec, site),
-        ServerKind::Etcd => start_etcd(spec, site),
-        ServerKind::Redis => start_redis(spec, site, 2),
-        ServerKind::RedisStandalone => start_redis(spec, site, 0),
-        ServerKind::Bare => start_bare_server(spec, site),
+        BenchedSystemKind::Steadfast => start_steadfast(spec, site),
+        BenchedSystemKind::Etcd => start_etcd(spec, site),
+        BenchedSystemKind::Redis => start_redis(spec, site, 2),
+        BenchedSystemKind::RedisStandalone => start_redis(spec, site, 0),
+        BenchedSystemKind::Bare => start_bare_server(spec, site),
     }?;
-    Ok(ServerGroup { name: spec.name.clone(), kind: spec.kind, servers, listeners })
+    Ok(BenchServerFleet { name: spec.name.clone(), kind: spec.kind, servers, listeners })
 }
 
-type StartServersResult = Result<(Vec<BenchServer>, Vec<ProtocolEndpoints>), BenchError>;
+type StartServersResult = Result<(Vec<BenchServerProcess>, Vec<FleetListener>), BenchError>;
 
 /// Starts steadfast nodes, bootstraps the cluster, and waits until leadership is balanced.
-fn start_steadfast(spec: &ServerSpec, site: &ServerWorkspace<'_>) -> StartServersResult {
+fn start_steadfast(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> StartServersResult {
     let program = find_program(spec, "steadfast", "build it, or set its path with --with steadfast:binary=PATH")?;
     let addresses = free_addresses(4 * spec.nodes)?;
     let nth = |kind: usize| &addresses[kind * usize::from(spec.nodes)..][..spec.nodes.into()];
@@ -61,7 +64,7 @@ fn start_steadfast(spec: &ServerSpec, site: &ServerWorkspace<'_>) -> StartServer
         command.env("STEADFAST_REDIS", redis[node].to_string());
         command.env("STEADFAST_REDIS_CLUSTER", cluster[node].to_string());
         command.env("STEADFAST_THREADS", threads.to_string()).envs(settings.clone());
-        servers.push(BenchServer::start(name, command, &folder)?);
+        servers.push(BenchServerProcess::start(name, command, &folder)?);
     }
     let endpoints = resolve(http)?;
     site.wait_until(&mut servers, "the nodes should respond", || {
@@ -77,11 +80,11 @@ fn start_steadfast(spec: &ServerSpec, site: &ServerWorkspace<'_>) -> StartServer
     site.wait_until(&mut servers, "every shard should have its preferred leader", || {
         check_leaders_balanced(&endpoints[0], spec.shards)
     })?;
-    let listener = |protocol, route, endpoints| ProtocolEndpoints { protocol, route, endpoints };
+    let listener = |protocol, route, endpoints| FleetListener { protocol, route, endpoints };
     let listeners = vec![
         listener(LoadProtocol::Http, None, endpoints),
-        listener(LoadProtocol::Redis, Some(RoutingMode::Any), resolve(redis)?),
-        listener(LoadProtocol::Redis, Some(RoutingMode::Leader), resolve(cluster)?),
+        listener(LoadProtocol::Redis, Some(LoadRoutingMode::Any), resolve(redis)?),
+        listener(LoadProtocol::Redis, Some(LoadRoutingMode::Leader), resolve(cluster)?),
     ];
     Ok((servers, listeners))
 }
@@ -109,7 +112,7 @@ fn run_cli(program: &Path, connect: &[String], words: &[&str]) -> Result<(), Ben
     Err(failed(&String::from_utf8_lossy(&output.stderr)))
 }
 
-fn start_etcd(spec: &ServerSpec, site: &ServerWorkspace<'_>) -> StartServersResult {
+fn start_etcd(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> StartServersResult {
     let program = find_program(spec, "etcd", "install it: apt install etcd-server")?;
     let addresses = free_addresses(6)?;
     let url = |n: usize| format!("http://{}", addresses[n]);
@@ -123,17 +126,17 @@ fn start_etcd(spec: &ServerSpec, site: &ServerWorkspace<'_>) -> StartServersResu
         command.args(["--initial-cluster", &members.join(",")]);
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
         command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-        servers.push(BenchServer::start(name, command, &folder)?);
+        servers.push(BenchServerProcess::start(name, command, &folder)?);
     }
     let endpoints = parse_endpoints(&addresses[..3])?;
     site.wait_until(&mut servers, "all members of etcd should be healthy", || {
         endpoints.iter().try_for_each(|member| member.http_request("/health", None, "").map(drop))
     })?;
-    Ok((servers, vec![ProtocolEndpoints { protocol: LoadProtocol::Etcd, route: None, endpoints }]))
+    Ok((servers, vec![FleetListener { protocol: LoadProtocol::Etcd, route: None, endpoints }]))
 }
 
 /// With replicas, every server syncs each write before replying; without, nothing is persisted.
-fn start_redis(spec: &ServerSpec, site: &ServerWorkspace<'_>, replicas: u16) -> StartServersResult {
+fn start_redis(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>, replicas: u16) -> StartServersResult {
     let program = find_program(spec, "redis-server", "install it: apt install redis-server")?;
     let addresses = free_addresses(1 + replicas)?;
     let is_kept = if replicas == 0 { "no" } else { "yes" };
@@ -148,7 +151,7 @@ fn start_redis(spec: &ServerSpec, site: &ServerWorkspace<'_>, replicas: u16) -> 
         if 0 < n {
             command.args(["--replicaof", "127.0.0.1", &addresses[0].port().to_string()]);
         }
-        servers.push(BenchServer::start(name, command, &folder)?);
+        servers.push(BenchServerProcess::start(name, command, &folder)?);
     }
     let endpoints = parse_endpoints(&addresses[..1])?;
     site.wait_until(&mut servers, "all replicas of Redis should be online", || {
@@ -156,20 +159,20 @@ fn start_redis(spec: &ServerSpec, site: &ServerWorkspace<'_>, replicas: u16) -> 
         let online = state.matches("state=online").count();
         if online == usize::from(replicas) { Ok(()) } else { Err(format!("{online} are")) }
     })?;
-    Ok((servers, vec![ProtocolEndpoints { protocol: LoadProtocol::Redis, route: None, endpoints }]))
+    Ok((servers, vec![FleetListener { protocol: LoadProtocol::Redis, route: None, endpoints }]))
 }
 
-fn start_bare_server(spec: &ServerSpec, site: &ServerWorkspace<'_>) -> StartServersResult {
+fn start_bare_server(spec: &BenchServerSpec, site: &BenchScratchSpace<'_>) -> StartServersResult {
     let advice = "cargo build --release --workspace --example bare";
     let program = find_program(spec, "examples/bare", advice)?;
     let (addresses, mut command) = (free_addresses(1)?, die_with_parent_command(&program));
     command.arg(addresses[0].to_string());
-    let mut servers = vec![BenchServer::start(spec.name.clone(), command, &site.server_dir(&spec.name))?];
+    let mut servers = vec![BenchServerProcess::start(spec.name.clone(), command, &site.server_dir(&spec.name))?];
     let endpoints = parse_endpoints(&addresses)?;
     site.wait_until(&mut servers, "the bare server should respond", || {
         endpoints[0].http_request("/livez", None, "").map(drop)
     })?;
-    Ok((servers, vec![ProtocolEndpoints { protocol: LoadProtocol::Http, route: None, endpoints }]))
+    Ok((servers, vec![FleetListener { protocol: LoadProtocol::Http, route: None, endpoints }]))
 }
 
 /// Returns addresses with consecutive ports, so that the ports of all nodes are equally far apart.
@@ -185,7 +188,7 @@ fn parse_endpoints(addresses: &[SocketAddr]) -> Result<Vec<ServerEndpoint>, Benc
 }
 
 /// Finds a program: the one that was named, one beside this, or one that is installed.
-fn find_program(spec: &ServerSpec, name: &str, advice: &str) -> Result<PathBuf, BenchError> {
+fn find_program(spec: &BenchServerSpec, name: &str, advice: &str) -> Result<PathBuf, BenchError> {
     match &spec.binary {
         Some(named) if named.is_file() => Ok(named.clone()),
         Some(named) => Err(BenchError::usage(format!("there is no {}", named.display()), advice)),

@@ -4,7 +4,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::{
-    CheckedResponse, ExpectedResponse, MalformedResponse, RequestFailure, RequestTemplate, ResponseVerdict, http,
+    CheckedLoadResponse, EncodedLoadRequestTemplate, ExpectedLoadResponseKind, LoadRequestFailure, LoadResponseVerdict,
+    MalformedResponse, http,
 };
 use crate::keys::{KEY_DIGITS, KEY_PREFIX, KeyDigits};
 
@@ -28,7 +29,11 @@ pub(super) fn base64_key_digits(digits: &KeyDigits) -> [u8; ENCODED_DIGITS_BYTES
 }
 
 /// Returns the templates for a write and a read.
-pub(super) fn request_templates(host: &str, token: Option<&str>, value: &[u8]) -> (RequestTemplate, RequestTemplate) {
+pub(super) fn request_templates(
+    host: &str,
+    token: Option<&str>,
+    value: &[u8],
+) -> (EncodedLoadRequestTemplate, EncodedLoadRequestTemplate) {
     let prefix = STANDARD.encode(KEY_PREFIX);
     let request = |target: &str, rest: &[u8]| {
         let key = format!("{{\"key\":\"{prefix}{}\"", "0".repeat(ENCODED_DIGITS_BYTES));
@@ -37,7 +42,7 @@ pub(super) fn request_templates(host: &str, token: Option<&str>, value: &[u8]) -
         let key_offset = head.len() + key.len() - 1 - ENCODED_DIGITS_BYTES;
         let bytes = [head.as_bytes(), key.as_bytes(), rest, b"}"].concat();
         let value_offset = head.len() + key.len() + VALUE_SEPARATOR.len();
-        RequestTemplate { bytes, key_offset, value_offset }
+        EncodedLoadRequestTemplate { bytes, key_offset, value_offset }
     };
     let stored = [VALUE_SEPARATOR, value, b"\""].concat();
     (request("/v3/kv/put", &stored), request("/v3/kv/range", &[]))
@@ -48,26 +53,26 @@ const VALUE_SEPARATOR: &[u8] = b",\"value\":\"";
 
 pub(super) fn check_response(
     bytes: &[u8],
-    asked: ExpectedResponse,
+    asked: ExpectedLoadResponseKind,
     is_value: impl Fn(&[u8], &KeyDigits) -> bool,
-) -> Result<Option<CheckedResponse>, MalformedResponse> {
+) -> Result<Option<CheckedLoadResponse>, MalformedResponse> {
     let Some(response) = http::parse_response(bytes)? else { return Ok(None) };
     let body = &*response.body;
     let verdict = if response.status != 200 {
-        ResponseVerdict::Failed(http::failure_from_status(&response))
+        LoadResponseVerdict::Failed(http::failure_from_status(&response))
     } else if !body.starts_with(b"{\"header\":") {
         let text = String::from_utf8_lossy(&body[..body.len().min(100)]);
-        ResponseVerdict::Failed(RequestFailure::new("not an etcd response", text))
-    } else if let ExpectedResponse::Read(key) = asked {
+        LoadResponseVerdict::Failed(LoadRequestFailure::new("not an etcd response", text))
+    } else if let ExpectedLoadResponseKind::Read(key) = asked {
         match extract_base64_value(body) {
-            Some(value) if is_value(value, &key) => ResponseVerdict::Correct,
-            Some(value) => ResponseVerdict::Failed(http::wrong_value_failure(value)),
-            None => ResponseVerdict::Miss,
+            Some(value) if is_value(value, &key) => LoadResponseVerdict::Correct,
+            Some(value) => LoadResponseVerdict::Failed(http::wrong_value_failure(value)),
+            None => LoadResponseVerdict::Miss,
         }
     } else {
-        ResponseVerdict::Correct
+        LoadResponseVerdict::Correct
     };
-    Ok(Some(CheckedResponse {
+    Ok(Some(CheckedLoadResponse {
         total_bytes: response.total_bytes,
         verdict,
         closes_connection: response.closes_connection,

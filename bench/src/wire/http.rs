@@ -8,7 +8,10 @@ use std::time::Duration;
 use httparse::{ParserConfig, Status};
 use steadfast_cli::api::problem::code;
 
-use super::{CheckedResponse, ExpectedResponse, MalformedResponse, RequestFailure, RequestTemplate, ResponseVerdict};
+use super::{
+    CheckedLoadResponse, EncodedLoadRequestTemplate, ExpectedLoadResponseKind, LoadRequestFailure, LoadResponseVerdict,
+    MalformedResponse,
+};
 use crate::keys::{KEY_DIGITS, KEY_PREFIX, KeyDigits};
 
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -48,43 +51,43 @@ pub(super) fn request_templates(
     token: Option<&str>,
     ttl: Option<Duration>,
     value: &[u8],
-) -> (RequestTemplate, RequestTemplate) {
+) -> (EncodedLoadRequestTemplate, EncodedLoadRequestTemplate) {
     let path = format!("/v1/kv/{KEY_PREFIX}{}", "0".repeat(KEY_DIGITS));
     let ttl = ttl.map(|ttl| format!("?ttl={}ms", ttl.as_millis())).unwrap_or_default();
     let request = |method: &str, query: &str, value: &[u8]| {
         let head = format_request_head(method, &format!("{path}{query}"), host, token, value.len());
         let key_offset = method.len() + 1 + path.len() - KEY_DIGITS;
         let value_offset = head.len();
-        RequestTemplate { bytes: [head.as_bytes(), value].concat(), key_offset, value_offset }
+        EncodedLoadRequestTemplate { bytes: [head.as_bytes(), value].concat(), key_offset, value_offset }
     };
     (request("PUT", &ttl, value), request("GET", "", &[]))
 }
 
 pub(super) fn check_response(
     bytes: &[u8],
-    asked: ExpectedResponse,
+    asked: ExpectedLoadResponseKind,
     is_value: impl Fn(&[u8], &KeyDigits) -> bool,
-) -> Result<Option<CheckedResponse>, MalformedResponse> {
+) -> Result<Option<CheckedLoadResponse>, MalformedResponse> {
     let Some(response) = parse_response(bytes)? else { return Ok(None) };
     let verdict = match (response.status, asked) {
-        (200 | 201, ExpectedResponse::Write) => ResponseVerdict::Correct,
-        (200, ExpectedResponse::Read(key)) if is_value(&response.body, &key) => ResponseVerdict::Correct,
-        (200, ExpectedResponse::Read(_)) => ResponseVerdict::Failed(wrong_value_failure(&response.body)),
-        (404, ExpectedResponse::Read(_)) if problem_code(&response.body) == code::KEY_NOT_FOUND => {
-            ResponseVerdict::Miss
+        (200 | 201, ExpectedLoadResponseKind::Write) => LoadResponseVerdict::Correct,
+        (200, ExpectedLoadResponseKind::Read(key)) if is_value(&response.body, &key) => LoadResponseVerdict::Correct,
+        (200, ExpectedLoadResponseKind::Read(_)) => LoadResponseVerdict::Failed(wrong_value_failure(&response.body)),
+        (404, ExpectedLoadResponseKind::Read(_)) if problem_code(&response.body) == code::KEY_NOT_FOUND => {
+            LoadResponseVerdict::Miss
         }
-        _ => ResponseVerdict::Failed(failure_from_status(&response)),
+        _ => LoadResponseVerdict::Failed(failure_from_status(&response)),
     };
-    Ok(Some(CheckedResponse {
+    Ok(Some(CheckedLoadResponse {
         total_bytes: response.total_bytes,
         verdict,
         closes_connection: response.closes_connection,
     }))
 }
 
-pub(super) fn wrong_value_failure(value: &[u8]) -> RequestFailure {
+pub(super) fn wrong_value_failure(value: &[u8]) -> LoadRequestFailure {
     let text = String::from_utf8_lossy(&value[..value.len().min(40)]);
-    RequestFailure::new(WRONG_VALUE_KIND, format!("{} bytes: {text}", value.len()))
+    LoadRequestFailure::new(WRONG_VALUE_KIND, format!("{} bytes: {text}", value.len()))
 }
 
 /// Empty if the body is not a problem document.
@@ -94,7 +97,7 @@ fn problem_code(body: &[u8]) -> String {
 }
 
 /// The failure's kind is the status, plus the problem code if there is one.
-pub(super) fn failure_from_status(response: &RawHttpResponse<'_>) -> RequestFailure {
+pub(super) fn failure_from_status(response: &RawHttpResponse<'_>) -> LoadRequestFailure {
     let problem = serde_json::from_slice::<serde_json::Value>(&response.body).unwrap_or_default();
     let text = |names: [&str; 3]| names.iter().find_map(|name| problem[name].as_str());
     let kind = format!("{} {}", response.status, text(["code", "", ""]).unwrap_or_default());
@@ -102,7 +105,7 @@ pub(super) fn failure_from_status(response: &RawHttpResponse<'_>) -> RequestFail
         || String::from_utf8_lossy(&response.body[..response.body.len().min(100)]).into_owned(),
         str::to_owned,
     );
-    RequestFailure::new(kind.trim_end(), example)
+    LoadRequestFailure::new(kind.trim_end(), example)
 }
 
 /// Returns `None` if the first response is incomplete.

@@ -34,7 +34,7 @@ pub(crate) enum LoadProtocol {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct RequestOptions {
+pub(crate) struct LoadRequestOptions {
     pub(crate) protocol: LoadProtocol,
     pub(crate) value_bytes: usize,
     pub(crate) ttl: Option<Duration>,
@@ -48,10 +48,10 @@ pub(crate) struct RequestOptions {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct RequestCodec {
+pub(crate) struct LoadRequestCodec {
     protocol: LoadProtocol,
-    put: RequestTemplate,
-    get: RequestTemplate,
+    put: EncodedLoadRequestTemplate,
+    get: EncodedLoadRequestTemplate,
     /// Sent first on a connection; gets one reply. May be empty.
     pub(crate) greeting: Vec<u8>,
     /// Sent after a batch with writes; gets one reply. May be empty.
@@ -59,11 +59,11 @@ pub(crate) struct RequestCodec {
     replicas: u64,
     /// Whether writes are another command than SET.
     has_command: bool,
-    value: ValuePattern,
+    value: LoadValueTemplate,
 }
 
 #[derive(Clone, Debug)]
-struct RequestTemplate {
+struct EncodedLoadRequestTemplate {
     bytes: Vec<u8>,
     key_offset: usize,
     /// The end of the request if it has no value.
@@ -72,7 +72,7 @@ struct RequestTemplate {
 
 /// What is stored under keys: digits, then letters. All are alike but for the digits.
 #[derive(Clone, Debug)]
-struct ValuePattern {
+struct LoadValueTemplate {
     /// In wire format, with space for the digits at the start.
     encoded: Vec<u8>,
     /// The letters between the digits and the next whole number of three bytes, for base64.
@@ -82,7 +82,7 @@ struct ValuePattern {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ExpectedResponse {
+pub(crate) enum ExpectedLoadResponseKind {
     Greeting,
     Write,
     /// The value of this key.
@@ -92,23 +92,23 @@ pub(crate) enum ExpectedResponse {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ResponseVerdict {
+pub(crate) enum LoadResponseVerdict {
     Correct,
     Miss,
-    Failed(RequestFailure),
+    Failed(LoadRequestFailure),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct RequestFailure {
+pub(crate) struct LoadRequestFailure {
     /// The kind, by which it is counted.
     pub(crate) kind: String,
     pub(crate) example: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct CheckedResponse {
+pub(crate) struct CheckedLoadResponse {
     pub(crate) total_bytes: usize,
-    pub(crate) verdict: ResponseVerdict,
+    pub(crate) verdict: LoadResponseVerdict,
     pub(crate) closes_connection: bool,
 }
 
@@ -116,15 +116,15 @@ pub(crate) struct CheckedResponse {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MalformedResponse(pub(crate) String);
 
-impl RequestFailure {
+impl LoadRequestFailure {
     pub(crate) fn new(kind: impl Into<String>, example: impl Into<String>) -> Self {
         Self { kind: kind.into(), example: example.into() }
     }
 }
 
-impl RequestCodec {
-    pub(crate) fn new(shape: &RequestOptions, host: &str) -> Self {
-        let value = ValuePattern::new(shape.value_bytes, shape.protocol == LoadProtocol::Etcd);
+impl LoadRequestCodec {
+    pub(crate) fn new(shape: &LoadRequestOptions, host: &str) -> Self {
+        let value = LoadValueTemplate::new(shape.value_bytes, shape.protocol == LoadProtocol::Etcd);
         let token = shape.token.as_deref();
         let (put, get) = match shape.protocol {
             LoadProtocol::Http => http::request_templates(host, token, shape.ttl, &value.encoded),
@@ -172,8 +172,8 @@ impl RequestCodec {
     pub(crate) fn check_response(
         &self,
         bytes: &[u8],
-        asked: ExpectedResponse,
-    ) -> Result<Option<CheckedResponse>, MalformedResponse> {
+        asked: ExpectedLoadResponseKind,
+    ) -> Result<Option<CheckedLoadResponse>, MalformedResponse> {
         let is_value = |body: &[u8], key: &KeyDigits| self.value.matches_key(body, key);
         let response = match self.protocol {
             LoadProtocol::Http => http::check_response(bytes, asked, is_value),
@@ -187,7 +187,7 @@ impl RequestCodec {
     }
 }
 
-impl ValuePattern {
+impl LoadValueTemplate {
     fn new(bytes: usize, is_base64: bool) -> Self {
         // Any varied filler will do; it must not compress trivially.
         let letters = b"steadfast0bench1measures2what3servers4do5".iter().copied().cycle();
@@ -230,14 +230,14 @@ mod tests {
 
     const ALL: [LoadProtocol; 3] = [LoadProtocol::Http, LoadProtocol::Etcd, LoadProtocol::Redis];
 
-    fn test_codec(protocol: LoadProtocol, value_bytes: usize) -> RequestCodec {
+    fn test_codec(protocol: LoadProtocol, value_bytes: usize) -> LoadRequestCodec {
         let timeout = Duration::from_secs(1);
         let ttl = None;
-        let shape = RequestOptions { protocol, value_bytes, ttl, command: None, token: None, replicas: 1, timeout };
-        RequestCodec::new(&shape, "h:1")
+        let shape = LoadRequestOptions { protocol, value_bytes, ttl, command: None, token: None, replicas: 1, timeout };
+        LoadRequestCodec::new(&shape, "h:1")
     }
 
-    fn encoded_request(wire: &RequestCodec, number: u64, writes: bool) -> String {
+    fn encoded_request(wire: &LoadRequestCodec, number: u64, writes: bool) -> String {
         let mut out = Vec::new();
         wire.encode_request(&mut out, &key_digits(number), writes);
         String::from_utf8(out).expect("text")
@@ -266,13 +266,13 @@ mod tests {
         }
     }
 
-    fn written_value(wire: &RequestCodec, number: u64) -> String {
+    fn written_value(wire: &LoadRequestCodec, number: u64) -> String {
         let request = encoded_request(wire, number, true);
         request[wire.put.value_offset..][..wire.value.encoded.len()].to_owned()
     }
 
     #[test]
-    fn requests_match_the_documented_wire_format() {
+    fn bench_requests_match_the_documented_wire_format() {
         let http = test_codec(LoadProtocol::Http, 12);
         let put = "PUT /v1/kv/bench:0000000042 HTTP/1.1\r\nHost: h:1\r\nContent-Length: 12\r\n\r\n0000000042be";
         assert_eq!(encoded_request(&http, 42, true), put);
@@ -306,9 +306,9 @@ mod tests {
     }
 
     #[test]
-    fn ttl_and_token_are_sent_with_requests() {
+    fn bench_encodes_ttl_and_token_into_its_requests() {
         let (ttl, timeout) = (Some(Duration::from_secs(60)), Duration::from_secs(1));
-        let shape = |protocol| RequestOptions {
+        let shape = |protocol| LoadRequestOptions {
             command: None,
             protocol,
             value_bytes: 1,
@@ -317,11 +317,11 @@ mod tests {
             replicas: 0,
             timeout,
         };
-        let http = RequestCodec::new(&shape(LoadProtocol::Http), "h:1");
+        let http = LoadRequestCodec::new(&shape(LoadProtocol::Http), "h:1");
         let put = encoded_request(&http, 1, true);
         assert!(put.starts_with("PUT /v1/kv/bench:0000000001?ttl=60000ms HTTP/1.1\r\n"), "{put}");
         assert!(put.contains("\r\nAuthorization: Bearer secret\r\n") && http.greeting.is_empty());
-        let redis = RequestCodec::new(&shape(LoadProtocol::Redis), "h:1");
+        let redis = LoadRequestCodec::new(&shape(LoadProtocol::Redis), "h:1");
         let set = encoded_request(&redis, 1, true);
         assert!(set.starts_with("*5\r\n") && set.ends_with("\r\n$2\r\nPX\r\n$5\r\n60000\r\n"), "{set}");
         assert_eq!(redis.greeting, b"*2\r\n$4\r\nAUTH\r\n$6\r\nsecret\r\n");
@@ -329,22 +329,22 @@ mod tests {
     }
 
     #[test]
-    fn wrong_values_are_detected() {
+    fn bench_detects_a_wrong_value_in_a_response() {
         for protocol in ALL {
             for value_bytes in [1, 12, 300] {
                 let wire = test_codec(protocol, value_bytes);
                 let verdict = |value: Option<&str>| {
                     let response = read_response_with(protocol, value);
-                    let response =
-                        wire.check_response(response.as_bytes(), ExpectedResponse::Read(key_digits(9_876_543_210)));
+                    let response = wire
+                        .check_response(response.as_bytes(), ExpectedLoadResponseKind::Read(key_digits(9_876_543_210)));
                     response.expect("an answer").expect("a whole one").verdict
                 };
                 let right = written_value(&wire, 9_876_543_210);
-                assert_eq!(verdict(Some(&right)), ResponseVerdict::Correct, "{protocol:?} {value_bytes}");
-                assert_eq!(verdict(None), ResponseVerdict::Miss, "{protocol:?}");
+                assert_eq!(verdict(Some(&right)), LoadResponseVerdict::Correct, "{protocol:?} {value_bytes}");
+                assert_eq!(verdict(None), LoadResponseVerdict::Miss, "{protocol:?}");
                 let others = [written_value(&wire, 1), right[1..].to_owned(), format!("{right}x")];
                 for other in others {
-                    assert!(matches!(verdict(Some(&other)), ResponseVerdict::Failed(_)), "{protocol:?}: {other}");
+                    assert!(matches!(verdict(Some(&other)), LoadResponseVerdict::Failed(_)), "{protocol:?}: {other}");
                 }
             }
         }
@@ -359,23 +359,24 @@ mod tests {
             let both = [first.as_bytes(), read_response_with(protocol, None).as_bytes()].concat();
             for cut in 0..first.len() {
                 assert_eq!(
-                    wire.check_response(&both[..cut], ExpectedResponse::Read(key)),
+                    wire.check_response(&both[..cut], ExpectedLoadResponseKind::Read(key)),
                     Ok(None),
                     "{protocol:?} {cut}"
                 );
             }
-            let response = wire.check_response(&both, ExpectedResponse::Read(key)).expect("an answer").expect("whole");
-            assert_eq!((response.total_bytes, response.verdict), (first.len(), ResponseVerdict::Correct));
+            let response =
+                wire.check_response(&both, ExpectedLoadResponseKind::Read(key)).expect("an answer").expect("whole");
+            assert_eq!((response.total_bytes, response.verdict), (first.len(), LoadResponseVerdict::Correct));
         }
     }
 
     #[test]
-    fn refusals_are_counted_by_their_kind() {
+    fn bench_classifies_error_responses_by_their_code() {
         let kind = |protocol, text: &str, asked| {
             let response = test_codec(protocol, 9).check_response(text.as_bytes(), asked);
             match response.expect("an answer").expect("a whole one").verdict {
-                ResponseVerdict::Failed(wrong) => (wrong.kind, wrong.example),
-                verdict @ (ResponseVerdict::Correct | ResponseVerdict::Miss) => panic!("{text}: {verdict:?}"),
+                LoadResponseVerdict::Failed(wrong) => (wrong.kind, wrong.example),
+                verdict @ (LoadResponseVerdict::Correct | LoadResponseVerdict::Miss) => panic!("{text}: {verdict:?}"),
             }
         };
         let said = |kind: &str, example: &str| (kind.to_owned(), example.to_owned());
@@ -383,16 +384,16 @@ mod tests {
         let head = format!("HTTP/1.1 503 Service Unavailable\r\nContent-Length: {}", problem.len());
         let unavailable = format!("{head}\r\nConnection: close\r\n\r\n{problem}");
         assert_eq!(
-            kind(LoadProtocol::Http, &unavailable, ExpectedResponse::Write),
+            kind(LoadProtocol::Http, &unavailable, ExpectedLoadResponseKind::Write),
             said("503 no-leader", "s3 has none")
         );
         // A 404 that is not about the key is no missing key.
         let nothing = "HTTP/1.1 404 Not Found\r\nContent-Length: 4\r\n\r\nwhat";
-        let read = ExpectedResponse::Read(key_digits(1));
+        let read = ExpectedLoadResponseKind::Read(key_digits(1));
         assert_eq!(kind(LoadProtocol::Http, nothing, read), said("404", "what"));
         let moved = "-MOVED 5 127.0.0.1:7602\r\n";
         assert_eq!(kind(LoadProtocol::Redis, moved, read), said("MOVED", "MOVED 5 127.0.0.1:7602"));
-        assert_eq!(kind(LoadProtocol::Redis, ":0\r\n", ExpectedResponse::Wait).0, "too few replicas");
+        assert_eq!(kind(LoadProtocol::Redis, ":0\r\n", ExpectedLoadResponseKind::Wait).0, "too few replicas");
         assert_eq!(kind(LoadProtocol::Redis, "+OK\r\n", read).0, "an unexpected reply");
         assert_eq!(
             kind(LoadProtocol::Etcd, "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}", read).0,
@@ -415,14 +416,17 @@ mod tests {
                     bytes[at] = *b"0:$*-\r\n\xff9{".get(random.random_range(0..12)).unwrap_or(&b'a');
                 }
                 // An answer never claims more bytes than there are.
-                if let Ok(Some(response)) = wire.check_response(&bytes, ExpectedResponse::Read(key_digits(5))) {
+                if let Ok(Some(response)) = wire.check_response(&bytes, ExpectedLoadResponseKind::Read(key_digits(5))) {
                     assert!(0 < response.total_bytes && response.total_bytes <= bytes.len());
                 }
             }
-            assert!(wire.check_response(b"GET / HTTP/1.1\r\n", ExpectedResponse::Write).is_err(), "{protocol:?}");
+            assert!(
+                wire.check_response(b"GET / HTTP/1.1\r\n", ExpectedLoadResponseKind::Write).is_err(),
+                "{protocol:?}"
+            );
         }
         let endless = [b"HTTP/1.1 200 OK\r\n".as_slice(), &vec![b'a'; 1 << 17]].concat();
-        assert!(test_codec(LoadProtocol::Http, 9).check_response(&endless, ExpectedResponse::Write).is_err());
+        assert!(test_codec(LoadProtocol::Http, 9).check_response(&endless, ExpectedLoadResponseKind::Write).is_err());
         let deep = "*1\r\n".repeat(100);
         assert!(redis::parse_reply(deep.as_bytes(), 0).is_err());
     }

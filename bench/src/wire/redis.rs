@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::{
-    CheckedResponse, ExpectedResponse, MalformedResponse, RequestCodec, RequestFailure, RequestTemplate,
-    ResponseVerdict, http,
+    CheckedLoadResponse, EncodedLoadRequestTemplate, ExpectedLoadResponseKind, LoadRequestCodec, LoadRequestFailure,
+    LoadResponseVerdict, MalformedResponse, http,
 };
 use crate::keys::{KEY_DIGITS, KEY_PREFIX};
 
@@ -41,7 +41,10 @@ pub(super) fn encode_wait(replicas: u32, timeout: Duration) -> Vec<u8> {
 }
 
 /// Returns the templates for a write and a read.
-pub(super) fn request_templates(ttl: Option<Duration>, value: &[u8]) -> (RequestTemplate, RequestTemplate) {
+pub(super) fn request_templates(
+    ttl: Option<Duration>,
+    value: &[u8],
+) -> (EncodedLoadRequestTemplate, EncodedLoadRequestTemplate) {
     let key = format!("{KEY_PREFIX}{}", "0".repeat(KEY_DIGITS));
     let ttl = ttl.map(|ttl| ttl.as_millis().to_string());
     let args: [&[u8]; 2] = [b"PX", ttl.as_deref().unwrap_or_default().as_bytes()];
@@ -50,14 +53,14 @@ pub(super) fn request_templates(ttl: Option<Duration>, value: &[u8]) -> (Request
         let before = encode_command(&[name, key.as_bytes()]).len();
         let bytes = encode_command(&[&[name, key.as_bytes()][..], rest].concat());
         let length = rest.first().map_or(0, |value| format!("${}\r\n", value.len()).len());
-        RequestTemplate { bytes, key_offset: before - 2 - KEY_DIGITS, value_offset: before + length }
+        EncodedLoadRequestTemplate { bytes, key_offset: before - 2 - KEY_DIGITS, value_offset: before + length }
     };
     (template(b"SET", &[&[value][..], args].concat()), template(b"GET", &[]))
 }
 
 /// Substitutes a key for `KEY` and `value` for `VALUE`. Each command has keys of its own, in the slots of the usual
 /// ones.
-pub(super) fn command_template(args: &[&str], value: &[u8]) -> RequestTemplate {
+pub(super) fn command_template(args: &[&str], value: &[u8]) -> EncodedLoadRequestTemplate {
     let key = format!("{}:{{{KEY_PREFIX}{}}}", args[0], "0".repeat(KEY_DIGITS));
     let filled = args.iter().map(|arg| match *arg {
         "KEY" => key.as_bytes(),
@@ -69,47 +72,55 @@ pub(super) fn command_template(args: &[&str], value: &[u8]) -> RequestTemplate {
     let end = |name| Some(encode_command(&filled[..=args.iter().position(|it| *it == name)?]).len() - 2);
     let bytes = encode_command(&filled);
     let key_offset = end("KEY").expect("it names a key") - 1 - KEY_DIGITS;
-    RequestTemplate { key_offset, value_offset: end("VALUE").map_or(bytes.len(), |end| end - value.len()), bytes }
+    EncodedLoadRequestTemplate {
+        key_offset,
+        value_offset: end("VALUE").map_or(bytes.len(), |end| end - value.len()),
+        bytes,
+    }
 }
 
 pub(super) fn check_reply(
     bytes: &[u8],
-    asked: ExpectedResponse,
-    wire: &RequestCodec,
-) -> Result<Option<CheckedResponse>, MalformedResponse> {
+    asked: ExpectedLoadResponseKind,
+    wire: &LoadRequestCodec,
+) -> Result<Option<CheckedLoadResponse>, MalformedResponse> {
     let replicas = wire.replicas;
     let Some((reply, total_bytes)) = parse_reply(bytes, 0)? else { return Ok(None) };
     let verdict = match (reply, asked) {
-        (BorrowedRedisReply::Simple(b"OK"), ExpectedResponse::Write | ExpectedResponse::Greeting) => {
-            ResponseVerdict::Correct
+        (BorrowedRedisReply::Simple(b"OK"), ExpectedLoadResponseKind::Write | ExpectedLoadResponseKind::Greeting) => {
+            LoadResponseVerdict::Correct
         }
-        (BorrowedRedisReply::Integer(_), ExpectedResponse::Write) if wire.has_command => ResponseVerdict::Correct,
-        (BorrowedRedisReply::Bulk(Some(value)), ExpectedResponse::Read(key)) if wire.value.matches_key(value, &key) => {
-            ResponseVerdict::Correct
+        (BorrowedRedisReply::Integer(_), ExpectedLoadResponseKind::Write) if wire.has_command => {
+            LoadResponseVerdict::Correct
         }
-        (BorrowedRedisReply::Bulk(Some(value)), ExpectedResponse::Read(_)) => {
-            ResponseVerdict::Failed(http::wrong_value_failure(value))
+        (BorrowedRedisReply::Bulk(Some(value)), ExpectedLoadResponseKind::Read(key))
+            if wire.value.matches_key(value, &key) =>
+        {
+            LoadResponseVerdict::Correct
         }
-        (BorrowedRedisReply::Bulk(None), ExpectedResponse::Read(_)) => ResponseVerdict::Miss,
-        (BorrowedRedisReply::Integer(have), ExpectedResponse::Wait) => {
+        (BorrowedRedisReply::Bulk(Some(value)), ExpectedLoadResponseKind::Read(_)) => {
+            LoadResponseVerdict::Failed(http::wrong_value_failure(value))
+        }
+        (BorrowedRedisReply::Bulk(None), ExpectedLoadResponseKind::Read(_)) => LoadResponseVerdict::Miss,
+        (BorrowedRedisReply::Integer(have), ExpectedLoadResponseKind::Wait) => {
             if u64::try_from(have).is_ok_and(|have| replicas <= have) {
-                ResponseVerdict::Correct
+                LoadResponseVerdict::Correct
             } else {
                 let have = format!("{have} of {replicas} acknowledged in time");
-                ResponseVerdict::Failed(RequestFailure::new("too few replicas", have))
+                LoadResponseVerdict::Failed(LoadRequestFailure::new("too few replicas", have))
             }
         }
         (BorrowedRedisReply::Error(text), _) => {
             let text = String::from_utf8_lossy(text).into_owned();
             let kind = text.split(' ').next().unwrap_or_default().to_owned();
-            ResponseVerdict::Failed(RequestFailure::new(kind, text))
+            LoadResponseVerdict::Failed(LoadRequestFailure::new(kind, text))
         }
         _ => {
             let text = String::from_utf8_lossy(&bytes[..total_bytes.min(40)]);
-            ResponseVerdict::Failed(RequestFailure::new("an unexpected reply", text))
+            LoadResponseVerdict::Failed(LoadRequestFailure::new("an unexpected reply", text))
         }
     };
-    Ok(Some(CheckedResponse { total_bytes, verdict, closes_connection: false }))
+    Ok(Some(CheckedLoadResponse { total_bytes, verdict, closes_connection: false }))
 }
 
 /// Returns the first reply and its length, or `None` if it is incomplete.

@@ -82,9 +82,9 @@ const FIELD_DEADLINES_MAX: usize = (8 << 20) / 6;
 
 /// Reads the deadlines of fields, and stops at too many: each takes four times its text in memory.
 fn deserialize_deadlines<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<u64>>, D::Error> {
-    struct DeadlinesVisitor;
+    struct FieldDeadlinesVisitor;
 
-    impl<'de> Visitor<'de> for DeadlinesVisitor {
+    impl<'de> Visitor<'de> for FieldDeadlinesVisitor {
         type Value = Option<Vec<u64>>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -107,7 +107,7 @@ fn deserialize_deadlines<'de, D: Deserializer<'de>>(deserializer: D) -> Result<O
         }
     }
 
-    deserializer.deserialize_any(DeadlinesVisitor)
+    deserializer.deserialize_any(FieldDeadlinesVisitor)
 }
 
 /// The first line of an export.
@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn field_deadline_count_is_limited_during_parsing() {
+    fn import_parser_limits_the_number_of_hash_field_deadlines() {
         let read = |list: &str| {
             let line = serde_json::from_str::<Line>(&format!("{{\"fields_expire_at_ms\":{list}}}"));
             line.map(|line| line.fields_expire_at_ms).ok()
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn unicode_line_breaks_are_escaped() {
+    fn export_json_escapes_unicode_line_breaks() {
         let value = "\u{85}one\u{e9}\n\u{2028}\u{2029}two\u{2028}";
         let line = Line { key: Some("a".into()), value: Some(value.into()), ..Line::default() };
         let mut out = Vec::new();

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_round_trip_through_url_paths() {
+    fn keys_round_trip_through_url_path_encoding() {
         assert_key_target(b"cart/42", "/v1/kv/cart/42");
         assert_key_target(b"a b\xff?#%", "/v1/kv/a%20b%FF%3F%23%25");
         assert_key_target(b".hidden/..x", "/v1/kv/.hidden/..x");
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_escapes_are_refused() {
+    fn malformed_percent_escapes_in_keys_are_refused() {
         for raw in ["%", "a%2", "%zz", "%2g", "a%", "%%20", "%+1"] {
             assert_eq!(percent_decode(raw), None, "{raw}");
         }

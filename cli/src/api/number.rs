@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn large_integers_round_trip_exactly() {
+    fn large_integers_round_trip_exactly_through_json() {
         for number in [i64::MIN, -1, 0, i64::MAX] {
             let text = serde_json::to_string(&Exact(number)).expect("a number");
             assert_eq!(text, format!("\"{number}\""));

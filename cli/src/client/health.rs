@@ -27,11 +27,11 @@ pub(super) struct EndpointHealth(Mutex<EndpointHealthState>);
 struct EndpointHealthState {
     /// The hedging delay.
     hedge_delay: Duration,
-    nodes: BTreeMap<String, EndpointContact>,
+    nodes: BTreeMap<String, EndpointResponsiveness>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum EndpointContact {
+enum EndpointResponsiveness {
     Responded { at: Instant },
     Unresponsive { until: Instant },
 }
@@ -59,12 +59,12 @@ impl EndpointHealth {
             let hedge_delay = (state.hedge_delay * 7 + took * HEDGE_FACTOR) / 8;
             state.hedge_delay = hedge_delay.clamp(HEDGE_DELAY_MIN, HEDGE_DELAY_MAX);
         }
-        state.nodes.insert(endpoint.to_owned(), EndpointContact::Responded { at: Instant::now() });
+        state.nodes.insert(endpoint.to_owned(), EndpointResponsiveness::Responded { at: Instant::now() });
     }
 
     pub(super) fn mark_unresponsive(&self, endpoint: &str) {
         let until = Instant::now() + AVOID_PERIOD;
-        self.lock().nodes.insert(endpoint.to_owned(), EndpointContact::Unresponsive { until });
+        self.lock().nodes.insert(endpoint.to_owned(), EndpointResponsiveness::Unresponsive { until });
     }
 
     pub(super) fn forget_last_response(&self, endpoint: &str) {
@@ -73,22 +73,22 @@ impl EndpointHealth {
 
     pub(super) fn can_skip_probe(&self, endpoint: &str) -> bool {
         let last_seen = self.lock().nodes.get(endpoint).copied();
-        matches!(last_seen, Some(EndpointContact::Responded { at }) if at.elapsed() < SKIP_PROBE_PERIOD)
+        matches!(last_seen, Some(EndpointResponsiveness::Responded { at }) if at.elapsed() < SKIP_PROBE_PERIOD)
     }
 
     pub(super) fn has_responded_since(&self, endpoint: &str, then: Instant) -> bool {
         let last_seen = self.lock().nodes.get(endpoint).copied();
-        matches!(last_seen, Some(EndpointContact::Responded { at }) if then < at)
+        matches!(last_seen, Some(EndpointResponsiveness::Responded { at }) if then < at)
     }
 
     /// Sorts unresponsive nodes last. One call at a time probes whether one is back.
     pub(super) fn sort_unresponsive_last(&self, endpoints: &mut [String]) {
         let (mut state, now) = (self.lock(), Instant::now());
         endpoints.sort_by_key(|endpoint| {
-            matches!(state.nodes.get(endpoint), Some(EndpointContact::Unresponsive { until }) if now < *until)
+            matches!(state.nodes.get(endpoint), Some(EndpointResponsiveness::Unresponsive { until }) if now < *until)
         });
         let first = endpoints.first().and_then(|first| state.nodes.get_mut(first));
-        if let Some(EndpointContact::Unresponsive { until }) = first {
+        if let Some(EndpointResponsiveness::Unresponsive { until }) = first {
             *until = now + AVOID_PERIOD;
         }
     }

@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_change_has_a_route() {
+    fn client_maps_each_membership_change_to_its_http_request() {
         let peer = "d:7401".to_owned();
         for (change, method, target, body) in [
             (Change::Add { peer: peer.clone() }, "POST", "/nodes", r#"{"peer":"d:7401"}"#),

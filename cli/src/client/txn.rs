@@ -48,7 +48,7 @@ mod tests {
     use crate::api::txn::TxnCondition;
 
     #[test]
-    fn transaction_routes_by_any_key() {
+    fn client_routes_a_transaction_by_the_first_key_it_names() {
         let get = |key: Option<&str>, key64: Option<&str>| {
             Op::Get(GetOp { key: key.map(str::to_owned), key64: key64.map(str::to_owned) })
         };

@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn watch_events_are_read_wherever_the_stream_is_split() {
+    fn client_parses_watch_events_wherever_the_stream_is_split() {
         let lines = "{\"type\":\"put\",\"key\":\"\u{e9}\\n\",\"position\":\"p\"}\n".repeat(3);
         for size in 1..lines.len() {
             let (mut buffer, mut keys) = (BytesMut::new(), Vec::new());

@@ -133,14 +133,14 @@ Exits with 3 if the reply is nil, 4 if the key's value does not allow the comman
 outcome is unknown.";
 
 #[derive(Clone, Debug, clap::Args)]
-pub struct DoCliArgs {
+pub struct RedisCommandCliArgs {
     /// The command and its arguments; put `--` before a non-numeric argument that starts with a
     /// dash
     #[arg(required = true, value_name = "WORD", allow_negative_numbers = true)]
     words: Vec<OsString>,
 }
 
-impl DoCliArgs {
+impl RedisCommandCliArgs {
     pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
         let words: Vec<&[u8]> = self.words.iter().map(|word| word.as_bytes()).collect();
         let done = client.command(&words).await.map_err(reword_error_for_shell)?;
@@ -172,7 +172,7 @@ mod tests {
     use crate::api::problem::Problem;
 
     #[test]
-    fn batch_input_is_json_lines_or_one_request() {
+    fn cli_batch_input_parses_as_json_lines_or_one_request() {
         let lines = b"{\"put\": {\"key\": \"a\", \"value\": \"1\"}}\n\n{\"get\": {\"key64\": \"_w\"}}\n";
         let ops = parse_batch_ops(lines).expect("two operations");
         assert_eq!(ops.iter().map(op_key).collect::<Vec<_>>(), [b"a".to_vec(), b"\xff".to_vec()]);

@@ -23,7 +23,7 @@ use crate::api::membership::{Already, Kind, Operation, Plan, State};
 use crate::client::Client;
 use crate::client::membership::{Begun, Change};
 use crate::output::CliOutput;
-use crate::output::membership::{MembershipOutput, confirmation_prompt, describe_operation_state};
+use crate::output::membership::{MembershipCliOutput, confirmation_prompt, describe_operation_state};
 use crate::output::style::{OutputFormat, TerminalStyle};
 use crate::output::units::format_size;
 
@@ -65,7 +65,7 @@ impl MembershipChangeFlags {
         let ConfirmationFlags { dry_run, yes, reason } = self.ask;
         if dry_run {
             let plan = client.plan(&change).await?;
-            return Ok(CliOutput::Membership(MembershipOutput::Planned { change, plan }));
+            return Ok(CliOutput::Membership(MembershipCliOutput::Planned { change, plan }));
         }
         let reason = reason.as_deref();
         let begun = if yes || needs_no_confirmation(&change) {
@@ -82,11 +82,11 @@ impl MembershipChangeFlags {
                 operation
             }
             Begun::Already(already) => {
-                return Ok(CliOutput::Membership(MembershipOutput::AlreadyDone(already)));
+                return Ok(CliOutput::Membership(MembershipCliOutput::AlreadyDone(already)));
             }
         };
         let operation = if self.wait { wait_for_operation(client, operation, quiet).await } else { operation };
-        Ok(CliOutput::Membership(MembershipOutput::Started { operation, waited: self.wait }))
+        Ok(CliOutput::Membership(MembershipCliOutput::Started { operation, waited: self.wait }))
     }
 }
 
@@ -143,7 +143,7 @@ fn is_equivalent_plan(agreed: &Plan, plan: &Plan) -> bool {
 fn confirm_plan(change: &Change, plan: &Plan) -> Result<(), CliError> {
     let (change, plan) = (change.clone(), plan.clone());
     let question = confirmation_prompt(&change);
-    let planned = CliOutput::Membership(MembershipOutput::Planned { change, plan });
+    let planned = CliOutput::Membership(MembershipCliOutput::Planned { change, plan });
     let mut shown = Vec::new();
     let written = planned.write(OutputFormat::Table, TerminalStyle::for_stdout(true), &mut shown);
     written.expect("a vector takes all");

@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn sink_writes_chunks_and_skips_a_second_manifest() {
+    fn export_sink_writes_chunks_and_skips_a_repeated_manifest() {
         let memory = SharedBufferWriter::default();
         let mut sink = ExportSink { skip_lines: 1, keys: 5, ..ExportSink::new(Box::new(memory.clone())) };
         let text = format!("{MANIFEST}{{\"key\":\"b\",\"value\":\"2\"}}\n{{\"end\":{{\"keys\":6}}}}\n");

@@ -13,7 +13,7 @@ use crate::output::style::OutputFormat;
 
 /// What every command of the client takes.
 #[derive(Clone, Debug, clap::Args)]
-pub struct GlobalOptions {
+pub struct GlobalCliOptions {
     /// Node to connect to; repeat for failover
     #[arg(
         long = "endpoint",
@@ -58,7 +58,7 @@ pub struct GlobalOptions {
     pub no_color: bool,
 }
 
-impl GlobalOptions {
+impl GlobalCliOptions {
     pub fn build_client(&self) -> Result<Client, CliError> {
         let mut client = self.build_base_client()?;
         if let Some(path) = &self.token_file {

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 pub use self::error::CliError;
-pub use self::globals::GlobalOptions;
+pub use self::globals::GlobalCliOptions;
 use self::stderr::print_stderr;
 use crate::exit::Exit;
 use crate::output::CliOutput;
@@ -101,7 +101,7 @@ pub enum CliCommand {
     Batch(batch::BatchCliArgs),
     /// Run any Redis data command
     #[command(name = "do", long_about = batch::DO_HELP)]
-    Do(batch::DoCliArgs),
+    Do(batch::RedisCommandCliArgs),
     /// Export keys as JSON lines
     #[command(long_about = export::HELP)]
     Export(export::ExportCliArgs),
@@ -114,7 +114,7 @@ pub enum CliCommand {
 }
 
 impl CliCommand {
-    pub fn run(self, globals: &GlobalOptions) -> ExitCode {
+    pub fn run(self, globals: &GlobalCliOptions) -> ExitCode {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.expect("this machine can make an event queue and a timer");
         let output = runtime.block_on(self.execute(globals));
@@ -123,7 +123,7 @@ impl CliCommand {
         report_result(output, globals)
     }
 
-    async fn execute(self, globals: &GlobalOptions) -> Result<CliOutput, CliError> {
+    async fn execute(self, globals: &GlobalCliOptions) -> Result<CliOutput, CliError> {
         let client = globals.build_client()?;
         match self {
             Self::Cluster(command) => command.run(&client, globals.quiet).await,
@@ -157,7 +157,7 @@ impl CliCommand {
     }
 }
 
-pub fn report_result(result: Result<CliOutput, CliError>, globals: &GlobalOptions) -> ExitCode {
+pub fn report_result(result: Result<CliOutput, CliError>, globals: &GlobalCliOptions) -> ExitCode {
     let exit = match result {
         Ok(output) => print_output(&output, globals),
         Err(error) => {
@@ -168,7 +168,7 @@ pub fn report_result(result: Result<CliOutput, CliError>, globals: &GlobalOption
     exit.into()
 }
 
-fn print_output(output: &CliOutput, globals: &GlobalOptions) -> Exit {
+fn print_output(output: &CliOutput, globals: &GlobalCliOptions) -> Exit {
     let mut stdout = std::io::stdout().lock();
     let style = TerminalStyle::for_stdout(globals.no_color);
     let written = output.write(globals.output, style, &mut stdout).and_then(|()| stdout.flush());

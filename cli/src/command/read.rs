@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::args::{parse_etag, parse_key, parse_staleness_ms, parse_timeout};
 use super::error::CliError;
-use super::globals::GlobalOptions;
+use super::globals::GlobalCliOptions;
 use super::stderr::print_stderr;
 use crate::api::list::{ListAnswer, PAGE_MAX};
 use crate::api::watch::{WatchEvent, WatchEventKind};
@@ -228,7 +228,7 @@ pub struct WatchCliArgs {
 }
 
 impl WatchCliArgs {
-    pub(super) async fn run(self, client: &Client, globals: &GlobalOptions) -> Result<CliOutput, CliError> {
+    pub(super) async fn run(self, client: &Client, globals: &GlobalCliOptions) -> Result<CliOutput, CliError> {
         let mut watch = client.watch(self.prefix.as_bytes(), self.after.as_deref()).await?;
         if !globals.quiet {
             print_stderr(&format!("watching after {}", watch.position()));

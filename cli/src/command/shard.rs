@@ -63,23 +63,23 @@ pub enum ShardSubcommand {
     List,
     /// Show the replicas of a shard
     #[command(long_about = SHOW_HELP)]
-    Show(ShardArg),
+    Show(ShardIdCliArg),
     /// Transfer a shard's leadership to a node
     #[command(long_about = TRANSFER_LEADER_HELP)]
     TransferLeader {
         #[command(flatten)]
-        shard: ShardArg,
+        shard: ShardIdCliArg,
         /// ID of the new leader
         #[arg(long, value_name = "NODE", value_parser = parse_node_id)]
         to: u32,
     },
     /// Snapshot a shard now, so that its log can be compacted
     #[command(long_about = SNAPSHOT_HELP)]
-    Snapshot(ShardArg),
+    Snapshot(ShardIdCliArg),
 }
 
 #[derive(Clone, Debug, clap::Args)]
-pub struct ShardArg {
+pub struct ShardIdCliArg {
     /// Shard ID
     #[arg(value_name = "ID", value_parser = parse_shard_id)]
     id: u32,
@@ -89,7 +89,7 @@ impl ShardSubcommand {
     pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
         Ok(match self {
             Self::List => CliOutput::Shards(fetch_shard_report(client).await?),
-            Self::Show(ShardArg { id }) => {
+            Self::Show(ShardIdCliArg { id }) => {
                 let shards = fetch_shard_report(client).await?;
                 let known = shards.iter().map(|shard| format!("s{}", shard.id)).collect();
                 let shard = shards.into_iter().find(|shard| shard.id == id);

@@ -13,7 +13,7 @@ use crate::output::style::OutputFormat;
 #[derive(Debug, clap::Parser)]
 struct Typed {
     #[command(flatten)]
-    globals: GlobalOptions,
+    globals: GlobalCliOptions,
     #[command(subcommand)]
     command: CliCommand,
 }
@@ -57,13 +57,13 @@ fn global_options_have_defaults_and_may_follow_any_command() {
 }
 
 #[test]
-fn wait_duration_may_exceed_the_request_timeout_limit() {
+fn cli_accepts_a_wait_longer_than_the_request_timeout_limit() {
     parse_command_line("cluster wait --for healthy --timeout 10m").expect("ten minutes");
     assert!(parse_command_line("cluster status --timeout 10m").is_err());
 }
 
 #[test]
-fn placement_takes_the_options_of_node_changes() {
+fn cli_placement_commands_parse_yes_dry_run_and_reason() {
     for words in ["placement pause --yes", "placement resume -y --dry-run --reason done"] {
         parse_command_line(words).expect(words);
     }
@@ -77,7 +77,7 @@ fn dash_prefixed_values_parse_as_values() {
 }
 
 #[test]
-fn invalid_arguments_are_rejected() {
+fn cli_parser_rejects_invalid_arguments() {
     for words in [
         "get",
         "get a b",
@@ -159,7 +159,7 @@ fn etags_parse_with_or_without_quotes() {
 }
 
 #[test]
-fn errors_state_cause_resulting_state_and_next_step() {
+fn cli_errors_state_cause_resulting_state_and_next_step() {
     let problem = Problem {
         code: "outcome-unknown".to_owned(),
         title: "The write may or may not have taken effect".to_owned(),

@@ -1,7 +1,7 @@
 //! Support for external subcommands: `steadfast NAME ...` runs `steadfast-NAME ...`.
 //!
-//! Such a program accepts the global options ([`ToolCommandLine`]), locates its sibling executables
-//! ([`find_tool_executable`]), and describes its arguments for shell completion ([`ToolCommandDescription`]).
+//! Such a program accepts the global options ([`ExternalToolCliArgs`]), locates its sibling executables
+//! ([`find_tool_executable`]), and describes its arguments for shell completion ([`CommandCompletionSpec`]).
 
 use std::env;
 use std::io::{self, IsTerminal, Write};
@@ -14,7 +14,7 @@ use clap::{Arg, ArgAction, CommandFactory, FromArgMatches, ValueHint};
 use serde::{Deserialize, Serialize};
 use tracing_subscriber::EnvFilter;
 
-use super::globals::GlobalOptions;
+use super::globals::GlobalCliOptions;
 
 /// The argument that makes a tool describe itself as JSON.
 pub const DESCRIBE_ARG: &str = "--describe";
@@ -64,13 +64,13 @@ pub fn write_stdout(bytes: &[u8]) -> io::Result<()> {
 
 /// What was typed behind `steadfast NAME`, and the options of all commands, wherever they stand.
 #[derive(Debug, clap::Parser)]
-pub struct ToolCommandLine<C: clap::Subcommand> {
+pub struct ExternalToolCliArgs<C: clap::Subcommand> {
     /// Log more to standard error; -vv logs everything
     #[arg(short, long, global = true, display_order = 900, action = ArgAction::Count)]
     verbose: u8,
     /// What every command takes.
     #[command(flatten)]
-    pub globals: GlobalOptions,
+    pub globals: GlobalCliOptions,
     /// Whether endpoints were typed, and not only named by the environment.
     #[arg(skip)]
     pub names_endpoints: bool,
@@ -79,7 +79,7 @@ pub struct ToolCommandLine<C: clap::Subcommand> {
     pub command: C,
 }
 
-impl<C: clap::Subcommand> ToolCommandLine<C> {
+impl<C: clap::Subcommand> ExternalToolCliArgs<C> {
     /// Parses the arguments of `steadfast NAME`. Prints and exits on errors, help and descriptions.
     pub fn parse_or_exit(name: &'static str, about: &'static str, help: &'static str) -> Self {
         let command = Self::command().name(name).about(about);
@@ -96,7 +96,7 @@ impl<C: clap::Subcommand> ToolCommandLine<C> {
 #[expect(clippy::print_stdout, clippy::exit, reason = "as clap does for help")]
 pub fn parse_or_exit(command: clap::Command) -> clap::ArgMatches {
     if env::args_os().nth(1).is_some_and(|word| word == DESCRIBE_ARG) {
-        let description = serde_json::to_string(&ToolCommandDescription::from_command(command));
+        let description = serde_json::to_string(&CommandCompletionSpec::from_command(command));
         println!("{}", description.expect("it becomes JSON"));
         std::process::exit(0);
     }
@@ -176,16 +176,16 @@ fn init_logging(verbose: u8, no_color: bool) {
 
 /// A command of a tool, as far as shells complete it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ToolCommandDescription {
+pub struct CommandCompletionSpec {
     name: String,
     about: String,
-    arguments: Vec<ToolArgDescription>,
+    arguments: Vec<ArgCompletionSpec>,
     commands: Vec<Self>,
 }
 
 /// A flag, an option or a positional argument.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct ToolArgDescription {
+struct ArgCompletionSpec {
     id: String,
     help: String,
     long: Option<String>,
@@ -200,7 +200,7 @@ struct ToolArgDescription {
     conflicts: Vec<String>,
 }
 
-impl ToolCommandDescription {
+impl CommandCompletionSpec {
     /// Describes a command without the options that all commands take.
     pub fn from_command(mut command: clap::Command) -> Self {
         command.build();
@@ -215,7 +215,7 @@ impl ToolCommandDescription {
         Self {
             name: command.get_name().to_owned(),
             about: command.get_about().map(ToString::to_string).unwrap_or_default(),
-            arguments: own.map(|arg| ToolArgDescription::from_arg(command, arg)).collect(),
+            arguments: own.map(|arg| ArgCompletionSpec::from_arg(command, arg)).collect(),
             commands: below.map(Self::from_built_command).collect(),
         }
     }
@@ -224,12 +224,12 @@ impl ToolCommandDescription {
     pub fn into_command(self) -> clap::Command {
         clap::Command::new(&*self.name.leak())
             .about(self.about)
-            .args(self.arguments.into_iter().map(ToolArgDescription::into_arg))
+            .args(self.arguments.into_iter().map(ArgCompletionSpec::into_arg))
             .subcommands(self.commands.into_iter().map(Self::into_command))
     }
 }
 
-impl ToolArgDescription {
+impl ArgCompletionSpec {
     fn from_arg(command: &clap::Command, arg: &Arg) -> Self {
         let takes_value = arg.get_action().takes_values();
         let name = || arg.get_value_names().and_then(|names| names.first());

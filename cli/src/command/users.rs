@@ -8,7 +8,7 @@ use super::text;
 use crate::api::users::{RoleRequest, TokenRequest, UserRequest};
 use crate::client::Client;
 use crate::output::CliOutput;
-use crate::output::users::AccessCommandOutput;
+use crate::output::users::AclCliOutput;
 
 /// Maximum bytes that are read of a password's file: more than any password has.
 const PASSWORD_FILE_BYTES_MAX: u64 = 8 << 10;
@@ -139,7 +139,7 @@ pub enum TokenSubcommand {
 impl RoleSubcommand {
     pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
         Ok(CliOutput::Access(match self {
-            Self::List => AccessCommandOutput::Roles(client.users().await?),
+            Self::List => AclCliOutput::Roles(client.users().await?),
             Self::Set { name, read, write, watch, channels, commands, admin } => {
                 let rules = commands.join(",").replace(", ", ",");
                 // An empty rule is sent so that it is rejected: no rule at all would allow every command.
@@ -148,9 +148,9 @@ impl RoleSubcommand {
                 let role = RoleRequest { admin, read, write, watch, channels, commands };
                 let mut view = client.set_role(&name, &role).await?;
                 view.roles.retain(|other, _| *other == name);
-                AccessCommandOutput::Roles(view)
+                AclCliOutput::Roles(view)
             }
-            Self::Delete { name } => client.delete_role(&name).await.map(|_| AccessCommandOutput::Deleted)?,
+            Self::Delete { name } => client.delete_role(&name).await.map(|_| AclCliOutput::Deleted)?,
         }))
     }
 }
@@ -158,7 +158,7 @@ impl RoleSubcommand {
 impl UserSubcommand {
     pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
         Ok(CliOutput::Access(match self {
-            Self::List => AccessCommandOutput::Users(client.users().await?),
+            Self::List => AclCliOutput::Users(client.users().await?),
             Self::Set { name, mut roles, password_file, disable, enable } => {
                 roles.iter_mut().for_each(|roles| roles.retain(|role| !role.is_empty()));
                 let password = password_file.as_deref().map(read_password_file).transpose();
@@ -170,9 +170,9 @@ impl UserSubcommand {
                 let enabled = (enable || disable).then_some(enable);
                 let mut view = client.set_user(&name, &UserRequest { roles, password, enabled }).await?;
                 view.users.retain(|other, _| *other == name);
-                AccessCommandOutput::Users(view)
+                AclCliOutput::Users(view)
             }
-            Self::Delete { name } => client.delete_user(&name).await.map(|_| AccessCommandOutput::Deleted)?,
+            Self::Delete { name } => client.delete_user(&name).await.map(|_| AclCliOutput::Deleted)?,
         }))
     }
 }
@@ -181,11 +181,9 @@ impl TokenSubcommand {
     pub(super) async fn run(self, client: &Client) -> Result<CliOutput, CliError> {
         Ok(CliOutput::Access(match self {
             Self::Create { user, name, ttl, overlap } => {
-                AccessCommandOutput::Token(client.create_token(&user, &name, &TokenRequest { ttl, overlap }).await?)
+                AclCliOutput::Token(client.create_token(&user, &name, &TokenRequest { ttl, overlap }).await?)
             }
-            Self::Revoke { user, name } => {
-                client.revoke_token(&user, &name).await.map(|_| AccessCommandOutput::Deleted)?
-            }
+            Self::Revoke { user, name } => client.revoke_token(&user, &name).await.map(|_| AclCliOutput::Deleted)?,
         }))
     }
 }

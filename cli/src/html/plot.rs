@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_of_seconds_are_not_rounded() {
+    fn plot_axis_labels_in_seconds_are_not_rounded() {
         for (end, expected) in [
             (20.0, "0 2 4 6 8 10 12 14 16 18 20"),
             (3.0, "0.0 0.5 1.0 1.5 2.0 2.5 3.0"),

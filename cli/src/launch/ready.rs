@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wait_ends_on_server_exit_and_output_is_kept_per_start() {
+    fn readiness_wait_ends_on_server_exit_and_keeps_output_per_start() {
         let log = std::env::temp_dir().join(format!("steadfast-launch-{}", std::process::id()));
         let mut server = ServerProcess::new(log.clone());
         for word in ["first", "second"] {
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn timeout_reports_the_last_probe_error() {
+    fn readiness_timeout_reports_the_last_probe_error() {
         let waited = block_until_ready(&[], Duration::ZERO, || Err::<(), _>("a leader"));
         assert!(matches!(waited, Err(ReadinessError::TimedOut("a leader"))), "{waited:?}");
     }

@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_statistics_are_summed() {
+    fn cli_sums_the_cache_statistics_of_all_nodes() {
         let view = |hits, memory_bytes| CacheView {
             policy: "allkeys-lfu".to_owned(),
             memory_bytes,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::escape;
 use super::json::{insert_bytes_field, response_metadata_json};
-use super::skipped::SkippedKeys;
+use super::skipped::SkippedImportKeys;
 use super::style::TerminalStyle;
 use super::table::table_fitted_to_width;
 use crate::api::bulk::ImportAnswer;
@@ -33,7 +33,7 @@ pub enum KeyCommandOutput {
     PrefixDeleted(DeletePrefixAnswer),
     // Without a file, the lines went to standard output.
     Exported { keys: u64, file: Option<PathBuf>, staleness_ms: Option<u64> },
-    Imported(ImportAnswer, SkippedKeys),
+    Imported(ImportAnswer, SkippedImportKeys),
     Listed { answer: ListAnswer, values: bool },
 }
 

@@ -13,7 +13,7 @@ use crate::client::membership::Change;
 use crate::exit::Exit;
 
 #[derive(Clone, Debug)]
-pub enum MembershipOutput {
+pub enum MembershipCliOutput {
     Planned { change: Change, plan: Plan },
     AlreadyDone(Already),
     // `waited`: its end was waited for, so one that still runs has timed out.
@@ -21,7 +21,7 @@ pub enum MembershipOutput {
     History(Vec<Operation>),
 }
 
-impl MembershipOutput {
+impl MembershipCliOutput {
     pub(super) fn exit_code(&self) -> Exit {
         match self {
             Self::Planned { plan, .. } if !plan.blocked.is_empty() => Exit::Refused,

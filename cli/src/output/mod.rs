@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 use self::cache::{CacheStatsReport, TopKeysReport};
 use self::data::KeyCommandOutput;
 use self::json::{insert_bytes_field, response_metadata_json};
-use self::membership::MembershipOutput;
+use self::membership::MembershipCliOutput;
 use self::offline_export::OfflineExportSummary;
 use self::report::{ClusterHealthVerdict, ShardSummary};
-pub use self::report::{ClusterReport, WaitGoal};
+pub use self::report::{ClusterReport, ClusterWaitGoal};
 use self::style::{OutputFormat, TerminalStyle};
 use crate::api::cluster::{Eviction, InitAnswer, NodesView, SnapshotAnswer, TransferAnswer};
 use crate::api::duration::{duration_to_ms, format_ms};
@@ -42,8 +42,8 @@ pub enum CliOutput {
     Deleted { key: Vec<u8>, deleted: Deleted },
     Keys(KeyCommandOutput),
     OfflineExport(OfflineExportSummary),
-    Membership(MembershipOutput),
-    Access(users::AccessCommandOutput),
+    Membership(MembershipCliOutput),
+    Access(users::AclCliOutput),
     Bootstrapped { answer: InitAnswer, count: usize },
     Eviction(Eviction),
     Namespaces(NamespacesView),
@@ -51,7 +51,7 @@ pub enum CliOutput {
     TopKeys(TopKeysReport),
     Status(ClusterReport),
     Topology(ClusterReport),
-    Waited { goal: WaitGoal, waited: Duration, report: ClusterReport },
+    Waited { goal: ClusterWaitGoal, waited: Duration, report: ClusterReport },
     Nodes(NodesView),
     Shards(Vec<ShardSummary>),
     Shard(ShardSummary),

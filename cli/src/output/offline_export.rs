@@ -21,7 +21,7 @@ pub struct OfflineExportSummary {
     pub file: Option<PathBuf>,
     pub shards: Vec<OfflineShardSummary>,
     /// Shards that the cluster has and these directories have not.
-    pub missing: Vec<MissingShard>,
+    pub missing: Vec<UnexportedShard>,
 }
 
 /// A shard, as its most advanced replica has it.
@@ -47,7 +47,7 @@ pub struct OfflineShardSummary {
 
 /// A shard of which nothing was read.
 #[derive(Clone, Debug, Serialize)]
-pub struct MissingShard {
+pub struct UnexportedShard {
     pub shard: u32,
     /// The nodes that have it, by the cluster's map.
     pub nodes: Vec<u32>,
@@ -73,7 +73,7 @@ impl OfflineExportSummary {
         let shards = self.shards.iter();
         let damaged = shards.clone().flat_map(|shard| &shard.damaged);
         said.extend(damaged.map(|what| format!("warning: {what}; older data was used instead")));
-        for MissingShard { shard, nodes } in &self.missing {
+        for UnexportedShard { shard, nodes } in &self.missing {
             let nodes: Vec<_> = nodes.iter().map(|node| format!("n{node}")).collect();
             let nodes = nodes.join(", ");
             said.push(format!(

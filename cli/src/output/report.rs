@@ -32,7 +32,7 @@ const CONFIRMED_MS_MAX: u64 = 3_000;
 
 /// An endpoint's view, or why it gave none.
 #[derive(Clone, Debug)]
-pub struct EndpointReport {
+pub struct EndpointStatusResult {
     pub endpoint: String,
     pub view: Result<ClusterView, String>,
 }
@@ -153,7 +153,7 @@ pub struct UnresponsiveEndpoint {
 /// What a cluster can be waited to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
-pub enum WaitGoal {
+pub enum ClusterWaitGoal {
     /// Every node is up and ready, and every shard has a leader
     Healthy,
     /// Every shard has a leader
@@ -161,17 +161,17 @@ pub enum WaitGoal {
 }
 
 impl ClusterReport {
-    pub fn from_endpoint_reports(witnesses: Vec<EndpointReport>) -> Self {
+    pub fn from_endpoint_reports(witnesses: Vec<EndpointStatusResult>) -> Self {
         Self::with_peer_reports(witnesses, &[])
     }
 
     /// Merges the views with second-hand reports on the shards of nodes that did not respond.
-    pub(crate) fn with_peer_reports(witnesses: Vec<EndpointReport>, heard: &[ShardsView]) -> Self {
+    pub(crate) fn with_peer_reports(witnesses: Vec<EndpointStatusResult>, heard: &[ShardsView]) -> Self {
         let mut silent = Vec::new();
         let mut views = BTreeMap::new();
         let mut strangers = 0;
         let mut newest = None;
-        for EndpointReport { endpoint, view } in witnesses {
+        for EndpointStatusResult { endpoint, view } in witnesses {
             match view {
                 Err(why) => silent.push(UnresponsiveEndpoint { endpoint, why }),
                 Ok(view) => match (&view.cluster, view.node) {
@@ -255,14 +255,16 @@ impl ClusterReport {
         }
     }
 
-    pub fn meets_goal(&self, goal: WaitGoal) -> bool {
+    pub fn meets_goal(&self, goal: ClusterWaitGoal) -> bool {
         match goal {
-            WaitGoal::Healthy => self.verdict == ClusterHealthVerdict::Healthy,
-            WaitGoal::Leader => matches!(self.verdict, ClusterHealthVerdict::Healthy | ClusterHealthVerdict::Degraded),
+            ClusterWaitGoal::Healthy => self.verdict == ClusterHealthVerdict::Healthy,
+            ClusterWaitGoal::Leader => {
+                matches!(self.verdict, ClusterHealthVerdict::Healthy | ClusterHealthVerdict::Degraded)
+            }
         }
     }
 
-    pub fn unmet_conditions(&self, goal: WaitGoal) -> Vec<String> {
+    pub fn unmet_conditions(&self, goal: ClusterWaitGoal) -> Vec<String> {
         if !matches!(
             self.verdict,
             ClusterHealthVerdict::Healthy | ClusterHealthVerdict::Degraded | ClusterHealthVerdict::Unavailable
@@ -274,7 +276,7 @@ impl ClusterReport {
         if self.shards.is_empty() {
             missing.push("no responding node has a replica of any shard".to_owned());
         }
-        if goal == WaitGoal::Healthy {
+        if goal == ClusterWaitGoal::Healthy {
             let unwell = self.nodes.iter().filter(|node| !node.well);
             missing.extend(unwell.map(|node| format!("node n{} is {}", node.id, node.state)));
             let halted = self.shards.iter().flat_map(|shard| {

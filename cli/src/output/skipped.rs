@@ -16,10 +16,10 @@ const REASONS_MAX: usize = 30;
 /// What was left out, by reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct SkippedKeys(Vec<SkipReason>);
+pub struct SkippedImportKeys(Vec<KeysSkippedForReason>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct SkipReason {
+struct KeysSkippedForReason {
     /// The reason, as it follows "keys", such as "of type hash".
     why: String,
     keys: u64,
@@ -27,7 +27,7 @@ struct SkipReason {
     names: Vec<String>,
 }
 
-impl SkippedKeys {
+impl SkippedImportKeys {
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -47,7 +47,7 @@ impl SkippedKeys {
         self.reason_entry(why).keys += keys;
     }
 
-    fn reason_entry(&mut self, why: &str) -> &mut SkipReason {
+    fn reason_entry(&mut self, why: &str) -> &mut KeysSkippedForReason {
         let known = self.0.iter().position(|reason| reason.why == why);
         let at = known.unwrap_or_else(|| {
             if self.0.len() == REASONS_MAX {
@@ -55,7 +55,7 @@ impl SkippedKeys {
             }
             let is_last = self.0.len() == REASONS_MAX - 1;
             let why = if is_last { "for other reasons" } else { why }.to_owned();
-            self.0.push(SkipReason { why, keys: 0, names: Vec::new() });
+            self.0.push(KeysSkippedForReason { why, keys: 0, names: Vec::new() });
             self.0.len() - 1
         });
         &mut self.0[at]
@@ -63,7 +63,7 @@ impl SkippedKeys {
 
     /// Says what was left out, a line for each reason.
     pub(crate) fn stderr_message(&self) -> Option<String> {
-        let said = |SkipReason { why, keys, names }: &SkipReason| {
+        let said = |KeysSkippedForReason { why, keys, names }: &KeysSkippedForReason| {
             let noun = if *keys == 1 { "key" } else { "keys" };
             let said = names[..names.len().min(NAMES_SHOWN)].join(", ");
             let colon = if said.is_empty() { "" } else { ": " };
@@ -83,8 +83,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn skipped_keys_are_counted_and_named_within_limits() {
-        let mut left = SkippedKeys::default();
+    fn import_summary_counts_skipped_keys_and_names_a_limited_number() {
+        let mut left = SkippedImportKeys::default();
         assert_eq!((left.is_empty(), left.stderr_message()), (true, None));
         left.add("of type hash", b"a\x1b\xff");
         left.add_unnamed("of database 3", 2);
@@ -105,6 +105,6 @@ mod tests {
         assert_eq!(left.0.len(), REASONS_MAX);
         assert_eq!(left.0.iter().map(|reason| reason.keys).sum::<u64>(), 2_104);
         let kept = serde_json::to_string(&left).expect("strings and numbers");
-        assert_eq!(serde_json::from_str::<SkippedKeys>(&kept).expect("it was kept"), left);
+        assert_eq!(serde_json::from_str::<SkippedImportKeys>(&kept).expect("it was kept"), left);
     }
 }

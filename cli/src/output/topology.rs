@@ -22,7 +22,7 @@ const WIDTH_DEFAULT: usize = 80;
 const AGE_WIDTH: usize = 12;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum TopologyCell {
+enum ReplicaRoleTableCell {
     /// It leads, confirmed by a majority just now.
     Leader,
     /// It claims to lead, without a recent quorum confirmation.
@@ -38,18 +38,18 @@ enum TopologyCell {
     Absent,
 }
 
-const LEGEND_ORDER: [TopologyCell; 8] = [
-    TopologyCell::Leader,
-    TopologyCell::Follower,
-    TopologyCell::Learner,
-    TopologyCell::Candidate,
-    TopologyCell::Unconfirmed,
-    TopologyCell::Halted,
-    TopologyCell::Down,
-    TopologyCell::Unknown,
+const LEGEND_ORDER: [ReplicaRoleTableCell; 8] = [
+    ReplicaRoleTableCell::Leader,
+    ReplicaRoleTableCell::Follower,
+    ReplicaRoleTableCell::Learner,
+    ReplicaRoleTableCell::Candidate,
+    ReplicaRoleTableCell::Unconfirmed,
+    ReplicaRoleTableCell::Halted,
+    ReplicaRoleTableCell::Down,
+    ReplicaRoleTableCell::Unknown,
 ];
 
-impl TopologyCell {
+impl ReplicaRoleTableCell {
     fn for_replica(node: &NodeSummary, shard: &ShardSummary) -> Self {
         let Some(replica) = shard.replicas.get(&node.id) else {
             return match shard.voters.contains(&node.id) {
@@ -114,7 +114,8 @@ pub(super) fn write_topology(report: &ClusterReport, style: TerminalStyle, out: 
         let ids = shards.iter().map(|shard| format!("{:<cell$}", format!("s{}", shard.id)));
         write_trimmed_line(out, &format!(" {:name_width$} {}", "", ids.collect::<String>()))?;
         for node in &report.nodes {
-            let marks = shards.iter().map(|shard| format_cell(TopologyCell::for_replica(node, shard), cell, style));
+            let marks =
+                shards.iter().map(|shard| format_cell(ReplicaRoleTableCell::for_replica(node, shard), cell, style));
             let marks = marks.collect::<String>();
             let name = format!("n{}", node.id);
             write_trimmed_line(out, &format!(" {name:<name_width$} {marks}{}", format_report_age(node.age_ms)))?;
@@ -125,8 +126,11 @@ pub(super) fn write_topology(report: &ClusterReport, style: TerminalStyle, out: 
 
 /// Prints the legend of the symbols that were drawn.
 fn write_legend(report: &ClusterReport, width: usize, style: TerminalStyle, out: &mut dyn Write) -> io::Result<()> {
-    let drawn = |mark: &TopologyCell| {
-        report.shards.iter().any(|shard| report.nodes.iter().any(|n| TopologyCell::for_replica(n, shard) == *mark))
+    let drawn = |mark: &ReplicaRoleTableCell| {
+        report
+            .shards
+            .iter()
+            .any(|shard| report.nodes.iter().any(|n| ReplicaRoleTableCell::for_replica(n, shard) == *mark))
     };
     let mut text = String::new();
     writeln!(out)?;
@@ -146,13 +150,19 @@ fn write_trimmed_line(out: &mut dyn Write, text: &str) -> io::Result<()> {
     writeln!(out, "{before}{}", text.trim_end())
 }
 
-fn format_cell(mark: TopologyCell, cell: usize, style: TerminalStyle) -> String {
+fn format_cell(mark: ReplicaRoleTableCell, cell: usize, style: TerminalStyle) -> String {
     let sign = mark.symbol(style.unicode).to_string();
     let blanks = " ".repeat(cell - 1);
     let colour = match mark {
-        TopologyCell::Leader => "1",
-        TopologyCell::Unconfirmed | TopologyCell::Halted | TopologyCell::Down | TopologyCell::Unknown => "31",
-        TopologyCell::Follower | TopologyCell::Candidate | TopologyCell::Learner | TopologyCell::Absent => "",
+        ReplicaRoleTableCell::Leader => "1",
+        ReplicaRoleTableCell::Unconfirmed
+        | ReplicaRoleTableCell::Halted
+        | ReplicaRoleTableCell::Down
+        | ReplicaRoleTableCell::Unknown => "31",
+        ReplicaRoleTableCell::Follower
+        | ReplicaRoleTableCell::Candidate
+        | ReplicaRoleTableCell::Learner
+        | ReplicaRoleTableCell::Absent => "",
     };
     format!("{}{blanks}", style.colorize(colour, &sign))
 }

@@ -7,14 +7,14 @@ use super::table::table_fitted_to_width;
 use crate::api::users::{GrantView, NewToken, TokenView, UserView, UsersView};
 
 #[derive(Clone, Debug)]
-pub enum AccessCommandOutput {
+pub enum AclCliOutput {
     Users(UsersView),
     Roles(UsersView),
     Token(NewToken),
     Deleted,
 }
 
-impl AccessCommandOutput {
+impl AclCliOutput {
     pub(super) fn stderr_message(&self) -> Option<String> {
         let said = match self {
             Self::Users(view) | Self::Roles(view) if !view.login_required => {

@@ -28,7 +28,8 @@ use std::collections::BTreeMap;
 use crate::checker::linearizable::effective_read_mode;
 use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
 use crate::history::{
-    BankAccount, ClientOperation, HistoryValue, KeyId, OperationFunction, OperationHistory, OperationOutcome, ReadMode,
+    BankAccount, HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome,
+    OperationHistory, ReadMode,
 };
 
 /// A pseudo account index for the whole bank.
@@ -38,7 +39,7 @@ const WHOLE_BANK: u32 = u32::MAX;
 #[derive(Debug)]
 struct BankTransfer<'h> {
     op_index: usize,
-    operation: &'h ClientOperation,
+    operation: &'h JepsenClientOperation,
     /// The version that it wrote, and the first operation to report that.
     version: Option<(u64, usize)>,
 }
@@ -98,17 +99,17 @@ pub(crate) fn check_banks(history: &OperationHistory) -> Option<CheckerFinding> 
     Some(CheckerFinding { checker: "bank", verdict, evidence })
 }
 
-fn is_weaker_balance_read(operation: &ClientOperation) -> bool {
-    operation.function == OperationFunction::Balances
+fn is_weaker_balance_read(operation: &JepsenClientOperation) -> bool {
+    operation.function == JepsenOpFunction::Balances
         && effective_read_mode(operation).is_some_and(|it| it != ReadMode::Linearizable)
 }
 
-fn group_by_bank(history: &OperationHistory) -> BTreeMap<KeyId, BankHistory<'_>> {
-    let mut banks: BTreeMap<KeyId, BankHistory<'_>> = BTreeMap::new();
+fn group_by_bank(history: &OperationHistory) -> BTreeMap<HistoryKeyId, BankHistory<'_>> {
+    let mut banks: BTreeMap<HistoryKeyId, BankHistory<'_>> = BTreeMap::new();
     for (op_index, operation) in history.operations.iter().enumerate() {
         let Some(key) = operation.key else { continue };
         match (operation.function, &operation.value) {
-            (OperationFunction::Transfer, HistoryValue::One(by)) => {
+            (JepsenOpFunction::Transfer, HistoryValue::One(by)) => {
                 let bank = banks.entry(key).or_default();
                 let made = operation.ok_payload().and_then(|response| response.revision);
                 let version = made.map(|version| (version, op_index));
@@ -119,10 +120,10 @@ fn group_by_bank(history: &OperationHistory) -> BTreeMap<KeyId, BankHistory<'_>>
                     bank.total = asked.iter().map(|it| it.balance).sum();
                 }
             }
-            (OperationFunction::Balances, _) => drop(banks.entry(key).or_default()),
+            (JepsenOpFunction::Balances, _) => drop(banks.entry(key).or_default()),
             _ => continue,
         }
-        let is_told = operation.ok_payload().is_none() || operation.function == OperationFunction::Balances;
+        let is_told = operation.ok_payload().is_none() || operation.function == JepsenOpFunction::Balances;
         if let Some((end, response)) = operation.response().filter(|_| is_told) {
             let seen = response.accounts.as_slice();
             let latest = seen.iter().map(|it| it.revision).max().unwrap_or_default();
@@ -137,7 +138,7 @@ fn group_by_bank(history: &OperationHistory) -> BTreeMap<KeyId, BankHistory<'_>>
 
 impl BankTransfer<'_> {
     fn is_refused(&self) -> bool {
-        matches!(self.operation.outcome, OperationOutcome::Fail(..))
+        matches!(self.operation.outcome, JepsenOpOutcome::Fail(..))
     }
 }
 

@@ -19,7 +19,9 @@
 use std::collections::BTreeMap;
 
 use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
-use crate::history::{ClientOperation, HistoryValue, KeyId, OperationFunction, OperationHistory, OperationOutcome};
+use crate::history::{
+    HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, OperationHistory,
+};
 
 #[derive(Debug, Default)]
 pub(super) struct CounterHistory {
@@ -30,20 +32,20 @@ pub(super) struct CounterHistory {
 }
 
 pub(crate) fn check_counters(history: &OperationHistory) -> Option<CheckerFinding> {
-    let mut counters: BTreeMap<KeyId, CounterHistory> = BTreeMap::new();
+    let mut counters: BTreeMap<HistoryKeyId, CounterHistory> = BTreeMap::new();
     for (place, operation) in history.operations.iter().enumerate() {
-        let is_read = operation.function == OperationFunction::Count;
-        let Some(key) = operation.key.filter(|_| is_read || operation.function == OperationFunction::Increment) else {
+        let is_read = operation.function == JepsenOpFunction::Count;
+        let Some(key) = operation.key.filter(|_| is_read || operation.function == JepsenOpFunction::Increment) else {
             continue;
         };
         let counter = counters.entry(key).or_default();
         match &operation.outcome {
-            OperationOutcome::Ok(_, response) => {
+            JepsenOpOutcome::Ok(_, response) => {
                 let sum = if let HistoryValue::One(sum) = response.value { sum } else { 0 };
                 counter.by_sum.push((sum, is_read, place));
             }
-            OperationOutcome::Open(..) if !is_read => counter.unknown.push(place),
-            OperationOutcome::Open(..) | OperationOutcome::Fail(..) => {}
+            JepsenOpOutcome::Open(..) if !is_read => counter.unknown.push(place),
+            JepsenOpOutcome::Open(..) | JepsenOpOutcome::Fail(..) => {}
         }
     }
     let (mut verdict, mut sum, mut unknown) = (CheckerVerdict::Valid, 0, 0);
@@ -63,7 +65,7 @@ pub(crate) fn check_counters(history: &OperationHistory) -> Option<CheckerFindin
 
 impl CounterHistory {
     /// Checks the only possible order.
-    pub(super) fn check(&self, operations: &[ClientOperation]) -> Result<(), (String, Vec<usize>)> {
+    pub(super) fn check(&self, operations: &[JepsenClientOperation]) -> Result<(), (String, Vec<usize>)> {
         let mut unknown = self.unknown.iter();
         // The sum so far, and which operation so far began last.
         let (mut sum, mut latest) = (0, None::<usize>);

@@ -16,14 +16,14 @@ use serde::{Deserialize, Serialize};
 use crate::checker::linearizable::effective_read_mode;
 use crate::checker::{CheckerFinding, CheckerVerdict};
 use crate::history::{
-    ClientOperation, FaultInterval, HistoryValue, KeyId, ObservedTerm, OperationFunction, OperationHistory,
-    OperationOutcome, ReadMode, collect_faults,
+    FaultInterval, HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, ObservedTerm,
+    OperationHistory, ReadMode, collect_faults,
 };
 
 /// The minimum coverage required.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct CoverageMinimums {
+pub(crate) struct JepsenCoverageMinimums {
     /// Acknowledged operations.
     pub(crate) ok: u64,
     /// Of each function that was tried.
@@ -53,7 +53,7 @@ pub(crate) struct CoverageMinimums {
     pub(crate) changes_hit: u64,
 }
 
-impl Default for CoverageMinimums {
+impl Default for JepsenCoverageMinimums {
     fn default() -> Self {
         Self {
             ok: 100,
@@ -74,9 +74,9 @@ impl Default for CoverageMinimums {
 }
 
 #[derive(Debug, Default)]
-struct CoverageCounts {
+struct JepsenCoverageCounts {
     ok: u64,
-    functions: BTreeMap<OperationFunction, u64>,
+    functions: BTreeMap<JepsenOpFunction, u64>,
     phases: BTreeMap<&'static str, u64>,
     shards: BTreeMap<u32, u64>,
     modes: BTreeMap<ReadMode, u64>,
@@ -91,8 +91,8 @@ struct MembershipChangeCounts<'a> {
     hit: u64,
 }
 
-pub(crate) fn check_coverage(history: &OperationHistory, minima: &CoverageMinimums) -> CheckerFinding {
-    let counts = CoverageCounts::from_history(history);
+pub(crate) fn check_coverage(history: &OperationHistory, minima: &JepsenCoverageMinimums) -> CheckerFinding {
+    let counts = JepsenCoverageCounts::from_history(history);
     let leader_changes = counts.leader_changes();
     let mut missed = Vec::new();
     let mut least = |what: String, count: u64, least: u64| {
@@ -161,20 +161,20 @@ pub(crate) fn check_coverage(history: &OperationHistory, minima: &CoverageMinimu
 /// Counts definite evictions: a read missed a key written without a ttl, and no removal was invoked
 /// before it completed.
 fn count_evictions(history: &OperationHistory) -> u64 {
-    let mut written: BTreeMap<KeyId, u64> = BTreeMap::new();
-    let mut removed: BTreeMap<KeyId, u64> = BTreeMap::new();
+    let mut written: BTreeMap<HistoryKeyId, u64> = BTreeMap::new();
+    let mut removed: BTreeMap<HistoryKeyId, u64> = BTreeMap::new();
     let of_keys = || history.operations.iter().filter_map(|it| Some((it.key?, it)));
     for (key, operation) in of_keys() {
-        let writes = matches!(operation.function, OperationFunction::Write | OperationFunction::Cas);
-        if operation.function == OperationFunction::Delete || writes && operation.ttl_ms.is_some() {
+        let writes = matches!(operation.function, JepsenOpFunction::Write | JepsenOpFunction::Cas);
+        if operation.function == JepsenOpFunction::Delete || writes && operation.ttl_ms.is_some() {
             removed.entry(key).or_insert(operation.call.index);
         } else if writes && operation.ok_payload().is_some() {
             let end = written.entry(key).or_insert(u64::MAX);
             *end = operation.end_index().min(*end);
         }
     }
-    let misses = |(key, read): &(KeyId, &ClientOperation)| {
-        let is_read = read.function == OperationFunction::Read && effective_read_mode(read) != Some(ReadMode::Stale);
+    let misses = |(key, read): &(HistoryKeyId, &JepsenClientOperation)| {
+        let is_read = read.function == JepsenOpFunction::Read && effective_read_mode(read) != Some(ReadMode::Stale);
         is_read
             && read.ok_payload().is_some_and(|response| response.value == HistoryValue::Null)
             && written.get(key).is_some_and(|end| *end < read.call.index)
@@ -183,7 +183,7 @@ fn count_evictions(history: &OperationHistory) -> u64 {
     of_keys().filter(misses).map(|(key, _)| key).collect::<BTreeSet<_>>().len() as u64
 }
 
-fn truncation_reason(history: &OperationHistory, minima: &CoverageMinimums) -> Option<String> {
+fn truncation_reason(history: &OperationHistory, minima: &JepsenCoverageMinimums) -> Option<String> {
     match history.truncated_bytes {
         Some(bytes) => {
             Some(format!("the history was cut: its last line is unfinished, and {bytes} bytes of it are left out"))
@@ -195,11 +195,11 @@ fn truncation_reason(history: &OperationHistory, minima: &CoverageMinimums) -> O
     }
 }
 
-impl CoverageCounts {
+impl JepsenCoverageCounts {
     fn from_history(history: &OperationHistory) -> Self {
         let mut counts = Self::default();
         let broken_ns = history.faults.first().map(|event| event.time_ns);
-        let healings = history.faults.iter().filter(|event| event.function == OperationFunction::Heal);
+        let healings = history.faults.iter().filter(|event| event.function == JepsenOpFunction::Heal);
         let healed_ns = healings.map(|event| event.time_ns).max();
         for operation in &history.operations {
             let of_function = counts.functions.entry(operation.function).or_default();
@@ -210,7 +210,7 @@ impl CoverageCounts {
                 _ => "before the first fault",
             };
             let of_phase = counts.phases.entry(phase).or_default();
-            let OperationOutcome::Ok(_, response) = &operation.outcome else { continue };
+            let JepsenOpOutcome::Ok(_, response) = &operation.outcome else { continue };
             counts.ok += 1;
             *of_function += 1;
             *of_phase += 1;

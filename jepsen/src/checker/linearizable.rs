@@ -20,17 +20,17 @@ use std::time::Duration;
 
 use crate::checker::op::{RegisterOp, RegisterStep};
 use crate::checker::solvers::{
-    ClaimedOrderError, OrderSearchResult, SearchBudget, ZoneCheckResult, check_by_zones, search_linearization,
-    verify_claimed_order,
+    LinearizationSearchBudget, LinearizationSearchResult, WitnessOrderError, ZoneLinearizabilityResult, check_by_zones,
+    search_linearization, verify_claimed_order,
 };
 use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
 use crate::history::{
-    ClientOperation, EventPayload, HistoryValue, KeyId, OperationFunction, OperationHistory, OperationOutcome,
-    ReadMode, Stopwatch,
+    HistoryEventPayload, HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome,
+    OperationHistory, ReadMode, Stopwatch,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SolverKind {
+pub(crate) enum LinearizabilitySolverKind {
     /// By the order that the responses claim.
     Witness,
     Zones,
@@ -38,11 +38,11 @@ pub(crate) enum SolverKind {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct KeyCheckResult {
-    pub(crate) solver: SolverKind,
+pub(crate) struct KeyLinearizabilityResult {
+    pub(crate) solver: LinearizabilitySolverKind,
     pub(crate) result: Linearizability,
     /// Why the order claimed by its responses is not a proof.
-    pub(crate) witness_error: Option<ClaimedOrderError>,
+    pub(crate) witness_error: Option<WitnessOrderError>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,39 +55,49 @@ pub(crate) enum Linearizability {
 }
 
 /// Decides one key, whose unobserved open writes were left out.
-pub(crate) fn check_key(ops: &[RegisterOp], budget: SearchBudget) -> KeyCheckResult {
+pub(crate) fn check_key(ops: &[RegisterOp], budget: LinearizationSearchBudget) -> KeyLinearizabilityResult {
     let refuted = match verify_claimed_order(ops) {
         Ok(()) => {
-            return KeyCheckResult { solver: SolverKind::Witness, result: Linearizability::Yes, witness_error: None };
+            return KeyLinearizabilityResult {
+                solver: LinearizabilitySolverKind::Witness,
+                result: Linearizability::Yes,
+                witness_error: None,
+            };
         }
         Err(refuted) => refuted,
     };
     let (solver, result) = match check_by_zones(ops) {
-        ZoneCheckResult::Linearizable => (SolverKind::Zones, Linearizability::Yes),
-        ZoneCheckResult::Illegal(shown) => (SolverKind::Zones, Linearizability::No(shown)),
-        ZoneCheckResult::NotApplicable => (SolverKind::Search, decide_by_search(ops, &refuted, budget)),
+        ZoneLinearizabilityResult::Linearizable => (LinearizabilitySolverKind::Zones, Linearizability::Yes),
+        ZoneLinearizabilityResult::Illegal(shown) => (LinearizabilitySolverKind::Zones, Linearizability::No(shown)),
+        ZoneLinearizabilityResult::NotApplicable => {
+            (LinearizabilitySolverKind::Search, decide_by_search(ops, &refuted, budget))
+        }
     };
-    KeyCheckResult { solver, result, witness_error: Some(refuted) }
+    KeyLinearizabilityResult { solver, result, witness_error: Some(refuted) }
 }
 
 /// Searches first near where the witness failed: an illegal fragment settles the key cheaply.
-fn decide_by_search(ops: &[RegisterOp], refuted: &ClaimedOrderError, budget: SearchBudget) -> Linearizability {
+fn decide_by_search(
+    ops: &[RegisterOp],
+    refuted: &WitnessOrderError,
+    budget: LinearizationSearchBudget,
+) -> Linearizability {
     let near = refuted.op_indexes();
-    let brief = SearchBudget { time: budget.time / 8, ..budget };
-    if !matches!(refuted, ClaimedOrderError::NoVersions(_))
+    let brief = LinearizationSearchBudget { time: budget.time / 8, ..budget };
+    if !matches!(refuted, WitnessOrderError::NoVersions(_))
         && let Some(part) = minimise_violation(ops, &near, brief)
     {
         let shown = |op: &RegisterOp| part.ops.iter().any(|other| other.op_index == op.op_index);
         return Linearizability::No((0..ops.len()).filter(|&i| shown(&ops[i])).collect());
     }
     match search_linearization(ops, budget) {
-        OrderSearchResult::Linearizable => Linearizability::Yes,
-        OrderSearchResult::Illegal => Linearizability::No(near),
-        OrderSearchResult::GaveUp(why) => Linearizability::GaveUp(why),
+        LinearizationSearchResult::Linearizable => Linearizability::Yes,
+        LinearizationSearchResult::Illegal => Linearizability::No(near),
+        LinearizationSearchResult::GaveUp(why) => Linearizability::GaveUp(why),
     }
 }
 
-impl ClaimedOrderError {
+impl WitnessOrderError {
     pub(crate) fn op_indexes(&self) -> Vec<usize> {
         match *self {
             Self::NoVersions(one) | Self::Illegal(one, None) => vec![one],
@@ -103,16 +113,16 @@ pub(crate) fn check_linearizability(
     history: &OperationHistory,
     registers: &[RegisterHistory],
     leases: bool,
-    budget: SearchBudget,
+    budget: LinearizationSearchBudget,
 ) -> (CheckerFinding, Vec<CounterExample>) {
     let watch = Stopwatch::start();
     let mut verdict = find_downgraded_read(history, leases).map_or(CheckerVerdict::Valid, CheckerVerdict::Invalid);
-    let mut tally = SolverCounts::default();
+    let mut tally = LinearizabilitySolverStats::default();
     let mut false_claims = Vec::new();
     for register in registers.iter().filter(|register| !leases || register.has_lease_reads) {
         let ops = register.relevant_ops(history, leases);
         let left = budget.time.saturating_sub(watch.elapsed());
-        let decision = check_key(&ops, SearchBudget { time: left, ..budget });
+        let decision = check_key(&ops, LinearizationSearchBudget { time: left, ..budget });
         tally.add(&ops, &decision);
         let is_first = !matches!(verdict, CheckerVerdict::Invalid(_));
         verdict = verdict.most_severe(match decision.result {
@@ -141,7 +151,7 @@ pub(crate) fn check_linearizability(
 }
 
 #[derive(Default)]
-struct SolverCounts {
+struct LinearizabilitySolverStats {
     ops: usize,
     witness: usize,
     zones: usize,
@@ -149,17 +159,17 @@ struct SolverCounts {
     invalid: usize,
 }
 
-impl SolverCounts {
-    fn add(&mut self, ops: &[RegisterOp], decision: &KeyCheckResult) {
+impl LinearizabilitySolverStats {
+    fn add(&mut self, ops: &[RegisterOp], decision: &KeyLinearizabilityResult) {
         if ops.is_empty() {
             return;
         }
         self.ops += ops.len();
         self.invalid += usize::from(matches!(decision.result, Linearizability::No(_)));
         match decision.solver {
-            SolverKind::Witness => self.witness += 1,
-            SolverKind::Zones => self.zones += 1,
-            SolverKind::Search => self.search += 1,
+            LinearizabilitySolverKind::Witness => self.witness += 1,
+            LinearizabilitySolverKind::Zones => self.zones += 1,
+            LinearizabilitySolverKind::Search => self.search += 1,
         }
     }
 
@@ -182,16 +192,16 @@ fn key_name<'a>(history: &'a OperationHistory, op: &RegisterOp) -> &'a str {
 fn false_order_claim(
     history: &OperationHistory,
     ops: &[RegisterOp],
-    refuted: &ClaimedOrderError,
+    refuted: &WitnessOrderError,
 ) -> Option<CounterExample> {
     let why = match refuted {
-        ClaimedOrderError::NoVersions(_) => return None,
-        ClaimedOrderError::VersionMismatch(..) => "two answers name different versions of one value",
-        ClaimedOrderError::RealTimeOrder(..) => {
+        WitnessOrderError::NoVersions(_) => return None,
+        WitnessOrderError::VersionMismatch(..) => "two answers name different versions of one value",
+        WitnessOrderError::RealTimeOrder(..) => {
             "by their revisions and counts the first of these comes after the second, which began \
              only when it had ended"
         }
-        ClaimedOrderError::Illegal(..) => "at the place that its revision or count gives it, it cannot happen",
+        WitnessOrderError::Illegal(..) => "at the place that its revision or count gives it, it cannot happen",
     };
     let places = refuted.op_indexes().iter().map(|&i| ops[i].op_index).collect();
     Some(CounterExample::new(history, why.to_owned(), places))
@@ -202,7 +212,7 @@ fn find_downgraded_read(history: &OperationHistory, leases: bool) -> Option<Coun
     let asked = if leases { ReadMode::Lease } else { ReadMode::Linearizable };
     let less = history.operations.iter().position(|operation| {
         let promised = effective_read_mode(operation);
-        operation.function == OperationFunction::Read
+        operation.function == JepsenOpFunction::Read
             && operation.mode == Some(asked)
             && promised.is_some_and(|promised| asked < promised)
     });
@@ -214,9 +224,9 @@ fn build_counter_example(
     history: &OperationHistory,
     ops: &[RegisterOp],
     shown: &[usize],
-    budget: SearchBudget,
+    budget: LinearizationSearchBudget,
 ) -> CounterExample {
-    let budget = SearchBudget { time: budget.time.max(Duration::from_secs(2)) / 2, ..budget };
+    let budget = LinearizationSearchBudget { time: budget.time.max(Duration::from_secs(2)) / 2, ..budget };
     let (part, minimal) = match minimise_violation(ops, shown, budget) {
         Some(part) => (part.ops, part.minimal),
         None => (shown.iter().map(|&i| ops[i]).collect(), false),
@@ -258,16 +268,16 @@ pub(crate) struct RegisterHistory {
 }
 
 /// Values by key and version, from acknowledged responses.
-type ValuesByVersion = BTreeMap<(KeyId, u64), u64>;
+type ValuesByVersion = BTreeMap<(HistoryKeyId, u64), u64>;
 
-/// Returns the registers of a history, by [`crate::history::KeyId`], without stale reads. `evicts`: keys may vanish.
+/// Returns the registers of a history, by [`crate::history::HistoryKeyId`], without stale reads. `evicts`: keys may vanish.
 pub(crate) fn build_registers(history: &OperationHistory, evicts: bool) -> Vec<RegisterHistory> {
     let mut registers = vec![RegisterHistory::default(); history.keys.len()];
     let versions = values_by_version(history);
     for (place, operation) in history.operations.iter().enumerate() {
         let Some(key) = operation.key else { continue };
         let register = &mut registers[key.0 as usize];
-        let ttl = operation.ttl_ms.is_some() && operation.function != OperationFunction::Read;
+        let ttl = operation.ttl_ms.is_some() && operation.function != JepsenOpFunction::Read;
         register.expires |= ttl;
         let lease = Some(ReadMode::Lease);
         let leased = operation.mode == lease || effective_read_mode(operation) == lease;
@@ -279,17 +289,21 @@ pub(crate) fn build_registers(history: &OperationHistory, evicts: bool) -> Vec<R
 }
 
 /// The consistency that the response declares, or else the requested one.
-pub(crate) fn effective_read_mode(operation: &ClientOperation) -> Option<ReadMode> {
+pub(crate) fn effective_read_mode(operation: &JepsenClientOperation) -> Option<ReadMode> {
     operation.ok_payload().and_then(|response| response.mode).or(operation.mode)
 }
 
 /// Converts an operation to a step. `None` if it had no effect and saw nothing, or is not a
 /// register operation.
-fn to_register_op(op_index: usize, operation: &ClientOperation, versions: &ValuesByVersion) -> Option<RegisterOp> {
+fn to_register_op(
+    op_index: usize,
+    operation: &JepsenClientOperation,
+    versions: &ValuesByVersion,
+) -> Option<RegisterOp> {
     let (response, step) = match &operation.outcome {
-        OperationOutcome::Ok(_, response) => (Some(&**response), to_register_step(operation, Some(response))?),
-        OperationOutcome::Open(..) => (None, to_register_step(operation, None)?),
-        OperationOutcome::Fail(_, _, told) => {
+        JepsenOpOutcome::Ok(_, response) => (Some(&**response), to_register_step(operation, Some(response))?),
+        JepsenOpOutcome::Open(..) => (None, to_register_step(operation, None)?),
+        JepsenOpOutcome::Fail(_, _, told) => {
             let response = told.as_deref()?;
             (Some(response), failed_condition_step(operation, response, versions)?)
         }
@@ -308,8 +322,8 @@ fn to_register_op(op_index: usize, operation: &ClientOperation, versions: &Value
 /// What a failed condition observed, derived from the reported version. `None`: that version's
 /// value is unknown.
 fn failed_condition_step(
-    operation: &ClientOperation,
-    response: &EventPayload,
+    operation: &JepsenClientOperation,
+    response: &HistoryEventPayload,
     versions: &ValuesByVersion,
 ) -> Option<RegisterStep> {
     match response.revision {
@@ -326,9 +340,9 @@ fn values_by_version(history: &OperationHistory) -> ValuesByVersion {
     for operation in &history.operations {
         let Some((key, response)) = operation.key.zip(operation.ok_payload()) else { continue };
         let value = match (operation.function, &operation.value, &response.value) {
-            (OperationFunction::Read, _, HistoryValue::One(value))
-            | (OperationFunction::Write | OperationFunction::Add, HistoryValue::One(value), _)
-            | (OperationFunction::Cas, HistoryValue::Pair(_, value), _) => *value,
+            (JepsenOpFunction::Read, _, HistoryValue::One(value))
+            | (JepsenOpFunction::Write | JepsenOpFunction::Add, HistoryValue::One(value), _)
+            | (JepsenOpFunction::Cas, HistoryValue::Pair(_, value), _) => *value,
             _ => continue,
         };
         if let Some(revision) = response.revision {
@@ -339,20 +353,20 @@ fn values_by_version(history: &OperationHistory) -> ValuesByVersion {
     versions
 }
 
-fn to_register_step(operation: &ClientOperation, response: Option<&EventPayload>) -> Option<RegisterStep> {
+fn to_register_step(operation: &JepsenClientOperation, response: Option<&HistoryEventPayload>) -> Option<RegisterStep> {
     match (operation.function, &operation.value) {
-        (OperationFunction::Read, _) if effective_read_mode(operation) != Some(ReadMode::Stale) => {
+        (JepsenOpFunction::Read, _) if effective_read_mode(operation) != Some(ReadMode::Stale) => {
             match response?.value {
                 HistoryValue::Null => Some(RegisterStep::Read(None)),
                 HistoryValue::One(value) => Some(RegisterStep::Read(Some(value))),
                 HistoryValue::Pair(..) | HistoryValue::Many(_) => None,
             }
         }
-        (OperationFunction::Write | OperationFunction::Add, HistoryValue::One(value)) => {
+        (JepsenOpFunction::Write | JepsenOpFunction::Add, HistoryValue::One(value)) => {
             Some(RegisterStep::Write(*value))
         }
-        (OperationFunction::Cas, HistoryValue::Pair(old, new)) => Some(RegisterStep::Cas(*old, *new)),
-        (OperationFunction::Delete, _) => Some(RegisterStep::Delete),
+        (JepsenOpFunction::Cas, HistoryValue::Pair(old, new)) => Some(RegisterStep::Cas(*old, *new)),
+        (JepsenOpFunction::Delete, _) => Some(RegisterStep::Delete),
         _ => None,
     }
 }
@@ -423,7 +437,7 @@ pub(crate) struct IllegalSubhistory {
 pub(crate) fn minimise_violation(
     ops: &[RegisterOp],
     hint: &[usize],
-    budget: SearchBudget,
+    budget: LinearizationSearchBudget,
 ) -> Option<IllegalSubhistory> {
     let stopwatch = Stopwatch::start();
     let writers = ops.iter().enumerate().filter_map(|(i, op)| Some((op.written_value()?, i))).collect();
@@ -453,7 +467,7 @@ fn count_kept(kept: &[bool]) -> usize {
 struct HistoryMinimiser<'a> {
     ops: &'a [RegisterOp],
     writers: BTreeMap<u64, usize>,
-    budget: SearchBudget,
+    budget: LinearizationSearchBudget,
     stopwatch: Stopwatch,
 }
 
@@ -525,17 +539,17 @@ impl HistoryMinimiser<'_> {
     fn is_illegal(&self, kept: &[bool]) -> bool {
         let part = self.kept_ops(kept);
         match check_by_zones(&part) {
-            ZoneCheckResult::Illegal(_) => true,
-            ZoneCheckResult::Linearizable => false,
-            ZoneCheckResult::NotApplicable => {
-                search_linearization(&part, self.remaining_budget()) == OrderSearchResult::Illegal
+            ZoneLinearizabilityResult::Illegal(_) => true,
+            ZoneLinearizabilityResult::Linearizable => false,
+            ZoneLinearizabilityResult::NotApplicable => {
+                search_linearization(&part, self.remaining_budget()) == LinearizationSearchResult::Illegal
             }
         }
     }
 
-    fn remaining_budget(&self) -> SearchBudget {
+    fn remaining_budget(&self) -> LinearizationSearchBudget {
         let time = self.budget.time.saturating_sub(self.stopwatch.elapsed());
-        SearchBudget { time: time.min(self.budget.time / 4), ..self.budget }
+        LinearizationSearchBudget { time: time.min(self.budget.time / 4), ..self.budget }
     }
 
     fn is_out_of_time(&self) -> bool {

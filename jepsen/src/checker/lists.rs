@@ -11,7 +11,9 @@ use std::collections::BTreeMap;
 
 use crate::checker::counter::CounterHistory;
 use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
-use crate::history::{ClientOperation, HistoryValue, KeyId, OperationFunction, OperationHistory, OperationOutcome};
+use crate::history::{
+    HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, OperationHistory,
+};
 
 /// What is wrong, and the operations that show it.
 type ListViolation = (String, Vec<usize>);
@@ -26,38 +28,28 @@ struct ListHistory {
 }
 
 pub(crate) fn check_append_lists(history: &OperationHistory) -> Option<CheckerFinding> {
-    check_lists_with(
-        history,
-        "append",
-        [OperationFunction::Append, OperationFunction::Range],
-        ListHistory::check_appends,
-    )
+    check_lists_with(history, "append", [JepsenOpFunction::Append, JepsenOpFunction::Range], ListHistory::check_appends)
 }
 
 pub(crate) fn check_queues(history: &OperationHistory) -> Option<CheckerFinding> {
-    check_lists_with(
-        history,
-        "queue",
-        [OperationFunction::Enqueue, OperationFunction::Dequeue],
-        ListHistory::check_queue,
-    )
+    check_lists_with(history, "queue", [JepsenOpFunction::Enqueue, JepsenOpFunction::Dequeue], ListHistory::check_queue)
 }
 
 /// `judge` returns how many acknowledged items of a list were never checked by a later operation.
 fn check_lists_with(
     history: &OperationHistory,
     checker: &'static str,
-    functions: [OperationFunction; 2],
-    judge: fn(&ListHistory, &[ClientOperation]) -> Result<usize, ListViolation>,
+    functions: [JepsenOpFunction; 2],
+    judge: fn(&ListHistory, &[JepsenClientOperation]) -> Result<usize, ListViolation>,
 ) -> Option<CheckerFinding> {
-    let (mut lists, mut unknown) = (BTreeMap::<KeyId, ListHistory>::new(), 0);
+    let (mut lists, mut unknown) = (BTreeMap::<HistoryKeyId, ListHistory>::new(), 0);
     for (place, operation) in history.operations.iter().enumerate() {
         let is_ours = functions.contains(&operation.function);
         let Some(key) = operation.key.filter(|_| is_ours) else { continue };
         let list = lists.entry(key).or_default();
-        unknown += usize::from(matches!(operation.outcome, OperationOutcome::Open(..)));
+        unknown += usize::from(matches!(operation.outcome, JepsenOpOutcome::Open(..)));
         match (&operation.outcome, &operation.value) {
-            (OperationOutcome::Fail(..), _) => {}
+            (JepsenOpOutcome::Fail(..), _) => {}
             (_, HistoryValue::One(item)) => drop(list.pushes.insert(*item, place)),
             _ => list.observers.push(place),
         }
@@ -73,19 +65,19 @@ fn check_lists_with(
     Some(CheckerFinding { checker, verdict, evidence })
 }
 
-fn result_value(operation: &ClientOperation) -> Option<&HistoryValue> {
+fn result_value(operation: &JepsenClientOperation) -> Option<&HistoryValue> {
     operation.ok_payload().map(|response| &response.value)
 }
 
 impl ListHistory {
     /// Returns the push of an item that the operation at `seen_by` returned.
-    fn find_push(&self, all: &[ClientOperation], item: u64, seen_by: usize) -> Result<usize, ListViolation> {
+    fn find_push(&self, all: &[JepsenClientOperation], item: u64, seen_by: usize) -> Result<usize, ListViolation> {
         let push = self.pushes.get(&item).copied();
         let push = push.filter(|push| all[*push].call.index < all[seen_by].end_index());
         push.ok_or_else(|| (format!("item {item} was refused, or not pushed yet"), vec![seen_by]))
     }
 
-    fn check_appends(&self, all: &[ClientOperation]) -> Result<usize, ListViolation> {
+    fn check_appends(&self, all: &[JepsenClientOperation]) -> Result<usize, ListViolation> {
         // For each push its position, from 1, and the operation that says so.
         let mut positions = BTreeMap::new();
         for &push in self.pushes.values() {
@@ -119,7 +111,7 @@ impl ListHistory {
         Ok(positions.values().filter(|(position, _)| longest < *position).count())
     }
 
-    fn check_queue(&self, all: &[ClientOperation]) -> Result<usize, ListViolation> {
+    fn check_queue(&self, all: &[JepsenClientOperation]) -> Result<usize, ListViolation> {
         // A proof is a time and a pop: items acknowledged before that time were gone when the pop ended.
         let (mut delivered, mut proofs, mut unknown) = (BTreeMap::new(), Vec::new(), Vec::new());
         for &pop in &self.observers {

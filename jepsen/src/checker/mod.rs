@@ -36,7 +36,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::history::{ClientOperation, HistoryValue as Seen, OperationFunction, OperationHistory};
+use crate::history::{HistoryValue as Seen, JepsenClientOperation, JepsenOpFunction, OperationHistory};
 
 mod bank;
 mod counter;
@@ -55,11 +55,11 @@ mod tests;
 
 use bank::check_banks;
 use counter::check_counters;
-use coverage::{CoverageMinimums, check_coverage};
+use coverage::{JepsenCoverageMinimums, check_coverage};
 use linearizable::{build_registers, check_linearizability};
 use set::check_set;
 use shards::{check_liveness, check_monotonic_time, check_replica_agreement, check_revision_claims};
-use solvers::SearchBudget;
+use solvers::LinearizationSearchBudget;
 use stale::check_stale_reads;
 use ttl::check_ttl;
 
@@ -139,7 +139,7 @@ pub struct CheckerSettings {
     pub(crate) versions: bool,
     /// Whether the cluster evicts, so any key may vanish at any time.
     pub(crate) evicts: bool,
-    pub(crate) minima: CoverageMinimums,
+    pub(crate) minima: JepsenCoverageMinimums,
 }
 
 impl Default for CheckerSettings {
@@ -151,7 +151,7 @@ impl Default for CheckerSettings {
             patience_ms: 30_000,
             versions: true,
             evicts: false,
-            minima: CoverageMinimums::default(),
+            minima: JepsenCoverageMinimums::default(),
         }
     }
 }
@@ -165,13 +165,13 @@ pub struct CheckerResults {
 
 pub fn check_history(history: &OperationHistory, settings: &CheckerSettings) -> CheckerResults {
     let time = Duration::from_millis(settings.search_ms);
-    let budget = SearchBudget { time, memory_bytes: settings.search_bytes };
+    let budget = LinearizationSearchBudget { time, memory_bytes: settings.search_bytes };
     let registers = build_registers(history, settings.evicts);
     let mut findings = Vec::new();
     let mut false_claims = Vec::new();
     // Counters and banks are checked by themselves.
-    let is_registers = |it: &ClientOperation| {
-        use OperationFunction::{Add, Cas, Delete, Read, Write};
+    let is_registers = |it: &JepsenClientOperation| {
+        use JepsenOpFunction::{Add, Cas, Delete, Read, Write};
         it.key.is_some() && matches!(it.function, Read | Write | Cas | Delete | Add)
     };
     if history.operations.iter().any(is_registers) {
@@ -240,7 +240,7 @@ fn finding_json(history: &OperationHistory, finding: &CheckerFinding) -> Value {
 }
 
 /// An operation as one object: its invocation's index and time, and its outcome.
-fn operation_json(history: &OperationHistory, operation: &ClientOperation) -> Value {
+fn operation_json(history: &OperationHistory, operation: &JepsenClientOperation) -> Value {
     let mut json = json!({
         "process": operation.process,
         "f": operation.function,

@@ -21,7 +21,9 @@ use std::collections::BTreeMap;
 
 use crate::checker::linearizable::effective_read_mode;
 use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
-use crate::history::{ClientOperation, HistoryValue, OperationFunction, OperationHistory, OperationOutcome, ReadMode};
+use crate::history::{
+    HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, OperationHistory, ReadMode,
+};
 
 #[derive(Clone, Copy, Debug)]
 struct SetElementHistory<'h> {
@@ -40,18 +42,18 @@ struct SetElementHistory<'h> {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct SetRead<'h> {
+struct SetWorkloadRead<'h> {
     op_index: usize,
     call: u64,
     end: u64,
     seen: &'h [u64],
     /// It must contain whatever was known at this index.
     since: u64,
-    page: Option<SetPageBounds>,
+    page: Option<SetReadPageBounds>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct SetPageBounds {
+struct SetReadPageBounds {
     /// The element that it begins after.
     after: Option<u64>,
     /// Whether there is another after it.
@@ -68,7 +70,7 @@ pub(crate) fn check_set(history: &OperationHistory) -> Option<CheckerFinding> {
     }
     let mut verdict = CheckerVerdict::Valid;
     // What readings saw is known from their ends.
-    for &SetRead { op_index, call, end, seen, .. } in &readings {
+    for &SetWorkloadRead { op_index, call, end, seen, .. } in &readings {
         for value in seen {
             match elements.get_mut(value) {
                 Some(element) if element.call < end && !element.refused => {
@@ -111,13 +113,13 @@ pub(crate) fn check_set(history: &OperationHistory) -> Option<CheckerFinding> {
 fn collect_elements(history: &OperationHistory) -> SetElementsByValue<'_> {
     let mut elements = BTreeMap::new();
     for (op_index, operation) in history.operations.iter().enumerate() {
-        let (OperationFunction::Add, HistoryValue::One(value)) = (operation.function, &operation.value) else {
+        let (JepsenOpFunction::Add, HistoryValue::One(value)) = (operation.function, &operation.value) else {
             continue;
         };
         let (required_from, refused) = match &operation.outcome {
-            OperationOutcome::Ok(end, _) => (Some((end.index, op_index)), false),
-            OperationOutcome::Fail(..) => (None, true),
-            OperationOutcome::Open(..) => (None, false),
+            JepsenOpOutcome::Ok(end, _) => (Some((end.index, op_index)), false),
+            JepsenOpOutcome::Fail(..) => (None, true),
+            JepsenOpOutcome::Open(..) => (None, false),
         };
         let (call, key) = (operation.call.index, operation.key.map_or("", |key| history.key_name(key)));
         let (last_seen, missed, read) = (None, None, false);
@@ -127,15 +129,15 @@ fn collect_elements(history: &OperationHistory) -> SetElementsByValue<'_> {
     elements
 }
 
-fn collect_reads(history: &OperationHistory) -> Vec<SetRead<'_>> {
+fn collect_reads(history: &OperationHistory) -> Vec<SetWorkloadRead<'_>> {
     let mut readings = Vec::new();
     // Per client: the element after which its last page was empty, and since when.
     let mut empty: BTreeMap<u64, (Option<u64>, u64)> = BTreeMap::new();
     for (op_index, operation) in history.operations.iter().enumerate() {
         let Some((end, seen)) = fresh_read_result(operation) else { continue };
         let call = operation.call.index;
-        let mut one = SetRead { op_index, call, end, seen, since: call, page: None };
-        if operation.function == OperationFunction::List {
+        let mut one = SetWorkloadRead { op_index, call, end, seen, since: call, page: None };
+        if operation.function == JepsenOpFunction::List {
             let after = match operation.value {
                 HistoryValue::One(after) => Some(after),
                 HistoryValue::Null | HistoryValue::Pair(..) | HistoryValue::Many(_) => None,
@@ -151,17 +153,17 @@ fn collect_reads(history: &OperationHistory) -> Vec<SetRead<'_>> {
             } else {
                 empty.remove(&operation.process);
             }
-            one.page = Some(SetPageBounds { after, more });
+            one.page = Some(SetReadPageBounds { after, more });
         }
         readings.push(one);
     }
     readings
 }
 
-fn fresh_read_result(operation: &ClientOperation) -> Option<(u64, &[u64])> {
+fn fresh_read_result(operation: &JepsenClientOperation) -> Option<(u64, &[u64])> {
     let is_fresh = effective_read_mode(operation) != Some(ReadMode::Stale);
     match (&operation.outcome, operation.function) {
-        (OperationOutcome::Ok(end, response), OperationFunction::ReadAll | OperationFunction::List) if is_fresh => {
+        (JepsenOpOutcome::Ok(end, response), JepsenOpFunction::ReadAll | JepsenOpFunction::List) if is_fresh => {
             match &response.value {
                 HistoryValue::Many(seen) => Some((end.index, seen)),
                 HistoryValue::Null | HistoryValue::One(_) | HistoryValue::Pair(..) => None,
@@ -171,7 +173,7 @@ fn fresh_read_result(operation: &ClientOperation) -> Option<(u64, &[u64])> {
     }
 }
 
-impl SetRead<'_> {
+impl SetWorkloadRead<'_> {
     fn covered_elements<'k, 'h>(
         &self,
         elements: &SetElementsByValue<'_>,
@@ -194,7 +196,7 @@ impl SetRead<'_> {
     }
 }
 
-fn find_duplicate_or_disorder(elements: &SetElementsByValue<'_>, reading: &SetRead<'_>) -> Option<String> {
+fn find_duplicate_or_disorder(elements: &SetElementsByValue<'_>, reading: &SetWorkloadRead<'_>) -> Option<String> {
     let key = |value: u64| elements.get(&value).map_or("", |element| element.key);
     let mut values: Vec<u64> = reading.page.and_then(|page| page.after).into_iter().collect();
     values.extend(reading.seen);

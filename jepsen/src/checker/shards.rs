@@ -7,8 +7,8 @@ use std::time::Duration;
 use crate::checker::linearizable::effective_read_mode;
 use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
 use crate::history::{
-    ClientOperation, EventPayload, HistoryValue, ObservedTerm, OperationFunction, OperationHistory, OperationOutcome,
-    ReadMode,
+    HistoryEventPayload, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, ObservedTerm,
+    OperationHistory, ReadMode,
 };
 
 /// The certificate checker: revisions and counts mean what the docs say.
@@ -24,13 +24,13 @@ use crate::history::{
 ///
 /// Checks the claims of all answers. `false_claims` are those of linearizable keys.
 pub(crate) fn check_revision_claims(history: &OperationHistory, false_claims: Vec<CounterExample>) -> CheckerFinding {
-    use OperationFunction::{Add, Cas, Count, Delete, Increment, Read, Transfer, Write};
+    use JepsenOpFunction::{Add, Cas, Count, Delete, Increment, Read, Transfer, Write};
     let mut mutations: BTreeMap<(u32, u64), usize> = BTreeMap::new();
     let mut found = false_claims;
     let mut claims = 0_usize;
     for (place, operation) in history.operations.iter().enumerate() {
         let Some((_, response)) = operation.response() else { continue };
-        let refused = matches!(operation.outcome, OperationOutcome::Fail(..));
+        let refused = matches!(operation.outcome, JepsenOpOutcome::Fail(..));
         if refused && operation.function == Cas && response.revision == expected_version(operation) {
             let why = "it was refused, although the key had the very version that it counted on";
             found.push(CounterExample::new(history, why.to_owned(), vec![place]));
@@ -68,7 +68,7 @@ pub(crate) fn check_revision_claims(history: &OperationHistory, false_claims: Ve
 
 /// The version that a compare-and-swap expected; `None`: no key. If unspecified, a version that
 /// does not exist.
-fn expected_version(operation: &ClientOperation) -> Option<u64> {
+fn expected_version(operation: &JepsenClientOperation) -> Option<u64> {
     match operation.value {
         HistoryValue::Pair(None, _) => None,
         HistoryValue::Pair(Some(_), _) | HistoryValue::Null | HistoryValue::One(_) | HistoryValue::Many(_) => {
@@ -79,7 +79,7 @@ fn expected_version(operation: &ClientOperation) -> Option<u64> {
 
 /// The highest values reported so far, and by which operation.
 #[derive(Clone, Copy, Debug, Default)]
-struct ShardHighWaterMark {
+struct MaxObservedShardProgress {
     applied: Option<(u64, usize)>,
     log_time_ms: Option<(u64, usize)>,
 }
@@ -91,7 +91,7 @@ struct ReportedShardPosition {
 }
 
 /// Returns what a response reports of its shard; for a page of a list, of each of its shards.
-fn reported_positions(response: &EventPayload) -> impl Iterator<Item = ReportedShardPosition> {
+fn reported_positions(response: &HistoryEventPayload) -> impl Iterator<Item = ReportedShardPosition> {
     let (applied, log_time_ms) = (response.applied, response.log_time_ms);
     let one = response.shard.filter(|_| applied.is_some() || log_time_ms.is_some());
     let one = one.map(|shard| ReportedShardPosition { shard, applied, log_time_ms });
@@ -123,8 +123,8 @@ pub(crate) fn check_monotonic_time(history: &OperationHistory) -> Option<Checker
         }
     }
     events.sort_unstable();
-    let mut highest: BTreeMap<u32, ShardHighWaterMark> = BTreeMap::new();
-    let mut floors: BTreeMap<(usize, u32), ShardHighWaterMark> = BTreeMap::new();
+    let mut highest: BTreeMap<u32, MaxObservedShardProgress> = BTreeMap::new();
+    let mut floors: BTreeMap<(usize, u32), MaxObservedShardProgress> = BTreeMap::new();
     let (mut verdict, mut count) = (CheckerVerdict::Valid, 0_usize);
     for (_, is_call, place) in events {
         let Some((_, response)) = history.operations[place].response() else { continue };
@@ -169,7 +169,7 @@ type ReplicaHashesAtEntry<'a> = BTreeMap<u32, (ObservedTerm, &'a str)>;
 ///
 /// Checks all comparisons, if there are some.
 pub(crate) fn check_replica_agreement(history: &OperationHistory) -> Option<CheckerFinding> {
-    let healings = history.faults.iter().filter(|event| event.function == OperationFunction::Heal);
+    let healings = history.faults.iter().filter(|event| event.function == JepsenOpFunction::Heal);
     let healed = healings.map(|event| event.index).max();
     // By shard and entry.
     let mut states: BTreeMap<(u32, u64), ReplicaHashesAtEntry<'_>> = BTreeMap::new();
@@ -236,7 +236,7 @@ pub(crate) fn check_liveness(history: &OperationHistory, timeout: Duration) -> O
     if history.faults.is_empty() {
         return None;
     }
-    let healings = history.faults.iter().filter(|event| event.function == OperationFunction::Heal);
+    let healings = history.faults.iter().filter(|event| event.function == JepsenOpFunction::Heal);
     let Some(healed_ns) = healings.map(|event| event.time_ns).max() else {
         let verdict = CheckerVerdict::Unknown("nothing was healed".to_owned());
         return Some(CheckerFinding { checker: "liveness", verdict, evidence: String::new() });
@@ -244,7 +244,7 @@ pub(crate) fn check_liveness(history: &OperationHistory, timeout: Duration) -> O
     // Of each shard: when it answered first after the heal.
     let mut shards: BTreeMap<u32, Option<u64>> = BTreeMap::new();
     for operation in &history.operations {
-        let OperationOutcome::Ok(end, answer) = &operation.outcome else { continue };
+        let JepsenOpOutcome::Ok(end, answer) = &operation.outcome else { continue };
         let Some(shard) = answer.shard else { continue };
         let first = shards.entry(shard).or_default();
         let needs_majority = effective_read_mode(operation) != Some(ReadMode::Stale);

@@ -9,7 +9,7 @@ use crate::history::Stopwatch;
 
 /// Why a claimed order is not a proof. Operations are indexes into the input.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ClaimedOrderError {
+pub(crate) enum WitnessOrderError {
     /// Some responses carry no versions, as in a foreign history.
     NoVersions(usize),
     /// Two responses name different versions of one value.
@@ -21,7 +21,7 @@ pub(crate) enum ClaimedOrderError {
 }
 
 /// Where an operation stands: the count, the shard's clock, mutations before reads, the invocation.
-type ClaimedPosition = (u64, u64, u8, u64);
+type WitnessOrderSortKey = (u64, u64, u8, u64);
 
 /// Proves a register linearizable by the order that the answers themselves claim.
 ///
@@ -47,11 +47,11 @@ type ClaimedPosition = (u64, u64, u8, u64);
 /// The same idea checks etcd's robustness tests, Redpanda's (Gobekli) and Jepsen's versioned register.
 ///
 /// Checks the order that the answers claim. Open writes that nobody saw are to be left out.
-pub(crate) fn verify_claimed_order(ops: &[RegisterOp]) -> Result<(), ClaimedOrderError> {
+pub(crate) fn verify_claimed_order(ops: &[RegisterOp]) -> Result<(), WitnessOrderError> {
     let mut order = claimed_positions(ops)?;
     order.sort_unstable();
     let mut walk =
-        ClaimedOrderReplay { ops, state: None, last_mutation: None, last_call: (0, None), deletions: Vec::new() };
+        WitnessOrderReplay { ops, state: None, last_mutation: None, last_call: (0, None), deletions: Vec::new() };
     let mut placed = vec![false; ops.len()];
     order.iter().for_each(|&(_, i)| placed[i] = true);
     let mut unplaced = BTreeMap::new();
@@ -78,7 +78,7 @@ pub(crate) fn verify_claimed_order(ops: &[RegisterOp]) -> Result<(), ClaimedOrde
     Ok(())
 }
 
-fn claimed_positions(ops: &[RegisterOp]) -> Result<Vec<(ClaimedPosition, usize)>, ClaimedOrderError> {
+fn claimed_positions(ops: &[RegisterOp]) -> Result<Vec<(WitnessOrderSortKey, usize)>, WitnessOrderError> {
     // Of each value that was seen: its version, and who says so.
     let mut versions: BTreeMap<u64, (u64, usize)> = BTreeMap::new();
     let mut order = Vec::with_capacity(ops.len());
@@ -86,13 +86,13 @@ fn claimed_positions(ops: &[RegisterOp]) -> Result<Vec<(ClaimedPosition, usize)>
         if op.is_open() {
             continue;
         }
-        order.push((claimed_position(op).ok_or(ClaimedOrderError::NoVersions(i))?, i));
+        order.push((claimed_position(op).ok_or(WitnessOrderError::NoVersions(i))?, i));
         let value = if let RegisterStep::Read(seen) = op.step { seen } else { op.written_value() };
         let Some(value) = value else { continue };
-        let version = op.revision.ok_or(ClaimedOrderError::NoVersions(i))?;
+        let version = op.revision.ok_or(WitnessOrderError::NoVersions(i))?;
         let (known, by) = *versions.entry(value).or_insert((version, i));
         if known != version {
-            return Err(ClaimedOrderError::VersionMismatch(by, i));
+            return Err(WitnessOrderError::VersionMismatch(by, i));
         }
     }
     for (i, op) in ops.iter().enumerate().filter(|(_, op)| op.is_open()) {
@@ -103,7 +103,7 @@ fn claimed_positions(ops: &[RegisterOp]) -> Result<Vec<(ClaimedPosition, usize)>
     Ok(order)
 }
 
-fn claimed_position(op: &RegisterOp) -> Option<ClaimedPosition> {
+fn claimed_position(op: &RegisterOp) -> Option<WitnessOrderSortKey> {
     let log_time_ms = op.log_time_ms.unwrap_or_default();
     match op.step {
         RegisterStep::Write(_) | RegisterStep::Cas(..) => Some((op.revision?, 0, 0, op.call)),
@@ -117,7 +117,7 @@ fn claimed_position(op: &RegisterOp) -> Option<ClaimedPosition> {
     }
 }
 
-struct ClaimedOrderReplay<'a> {
+struct WitnessOrderReplay<'a> {
     ops: &'a [RegisterOp],
     /// The value and its version.
     state: Option<(u64, u64)>,
@@ -128,12 +128,12 @@ struct ClaimedOrderReplay<'a> {
     deletions: Vec<u64>,
 }
 
-impl ClaimedOrderReplay<'_> {
+impl WitnessOrderReplay<'_> {
     /// Takes the next operation, which stands right after `count` mutations of its shard.
-    fn apply_next(&mut self, i: usize, count: u64) -> Result<(), ClaimedOrderError> {
+    fn apply_next(&mut self, i: usize, count: u64) -> Result<(), WitnessOrderError> {
         let op = &self.ops[i];
         if op.observed_value() == Some(None) && self.state.is_some() {
-            let illegal = ClaimedOrderError::Illegal(i, self.last_mutation);
+            let illegal = WitnessOrderError::Illegal(i, self.last_mutation);
             let call = self.deletions.pop().ok_or(illegal.clone())?;
             // It began too late to explain this.
             if op.end < call {
@@ -144,19 +144,19 @@ impl ClaimedOrderReplay<'_> {
         }
         if op.end < self.last_call.0 {
             return Err(match self.last_call.1 {
-                Some(later) => ClaimedOrderError::RealTimeOrder(i, later),
-                None => ClaimedOrderError::Illegal(i, self.last_mutation),
+                Some(later) => WitnessOrderError::RealTimeOrder(i, later),
+                None => WitnessOrderError::Illegal(i, self.last_mutation),
             });
         }
         self.last_call = self.last_call.max((op.call, Some(i)));
         let value = self.state.map(|(value, _)| value);
         let Some(next) = op.step.apply(value) else {
-            return Err(ClaimedOrderError::Illegal(i, self.last_mutation));
+            return Err(WitnessOrderError::Illegal(i, self.last_mutation));
         };
         if let (RegisterStep::Read(Some(_)), Some((_, version))) = (op.step, self.state)
             && op.revision != Some(version)
         {
-            return Err(ClaimedOrderError::Illegal(i, self.last_mutation));
+            return Err(WitnessOrderError::Illegal(i, self.last_mutation));
         }
         if !matches!(op.step, RegisterStep::Read(_)) {
             self.state = next.map(|value| (value, count));
@@ -167,7 +167,7 @@ impl ClaimedOrderReplay<'_> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ZoneCheckResult {
+pub(crate) enum ZoneLinearizabilityResult {
     Linearizable,
     /// These operations, by their indexes in the input, show it.
     Illegal(Vec<usize>),
@@ -232,7 +232,7 @@ fn shifted_index(place: u64) -> u64 {
 /// deletions are beyond it.
 ///
 /// Decides a register that is absent at first.
-pub(crate) fn check_by_zones(ops: &[RegisterOp]) -> ZoneCheckResult {
+pub(crate) fn check_by_zones(ops: &[RegisterOp]) -> ZoneLinearizabilityResult {
     // Before everything, and absent.
     let absent = WriteWithReaders { write: None, first_end: (0, None), last_call: (0, None) };
     let mut clusters = BTreeMap::from([(None, absent)]);
@@ -240,26 +240,28 @@ pub(crate) fn check_by_zones(ops: &[RegisterOp]) -> ZoneCheckResult {
         match op.step {
             RegisterStep::Write(value) => {
                 if clusters.insert(Some(value), WriteWithReaders::from_write(i, op)).is_some() {
-                    return ZoneCheckResult::NotApplicable;
+                    return ZoneLinearizabilityResult::NotApplicable;
                 }
             }
             RegisterStep::Read(_) => {}
             RegisterStep::Cas(..) | RegisterStep::Delete | RegisterStep::Refused(_) => {
-                return ZoneCheckResult::NotApplicable;
+                return ZoneLinearizabilityResult::NotApplicable;
             }
         }
     }
     for (i, op) in ops.iter().enumerate() {
         let RegisterStep::Read(seen) = op.step else { continue };
-        let Some(cluster) = clusters.get_mut(&seen) else { return ZoneCheckResult::Illegal(vec![i]) };
+        let Some(cluster) = clusters.get_mut(&seen) else { return ZoneLinearizabilityResult::Illegal(vec![i]) };
         if let Some(write) = cluster.write.filter(|&write| op.end < ops[write].call) {
-            return ZoneCheckResult::Illegal(vec![write, i]);
+            return ZoneLinearizabilityResult::Illegal(vec![write, i]);
         }
         cluster.add_read(i, op);
     }
     match find_conflicting_zones(clusters.into_values().collect()) {
-        Some((one, other)) => ZoneCheckResult::Illegal(one.defining_ops().chain(other.defining_ops()).collect()),
-        None => ZoneCheckResult::Linearizable,
+        Some((one, other)) => {
+            ZoneLinearizabilityResult::Illegal(one.defining_ops().chain(other.defining_ops()).collect())
+        }
+        None => ZoneLinearizabilityResult::Linearizable,
     }
 }
 
@@ -279,13 +281,13 @@ fn find_conflicting_zones(clusters: Vec<WriteWithReaders>) -> Option<(WriteWithR
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct SearchBudget {
+pub(crate) struct LinearizationSearchBudget {
     pub(crate) time: Duration,
     pub(crate) memory_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OrderSearchResult {
+pub(crate) enum LinearizationSearchResult {
     Linearizable,
     Illegal,
     /// The time or the memory ran out.
@@ -308,26 +310,26 @@ const CHOICES_PER_CLOCK_CHECK: u32 = 1 << 10;
 /// Open operations have bits of their own. So an entry takes as many bits as operations were
 /// concurrent, not as there are in the history.
 ///
-/// *Exponential at worst*: open operations stay concurrent with everything after them. [`SearchBudget`] is
-/// checked in the loop, and past it the answer is [`OrderSearchResult::GaveUp`], never a guess.
+/// *Exponential at worst*: open operations stay concurrent with everything after them. [`LinearizationSearchBudget`] is
+/// checked in the loop, and past it the answer is [`LinearizationSearchResult::GaveUp`], never a guess.
 ///
 /// Looks for a legal order of these operations on a register that is absent at first.
-pub(crate) fn search_linearization(ops: &[RegisterOp], budget: SearchBudget) -> OrderSearchResult {
+pub(crate) fn search_linearization(ops: &[RegisterOp], budget: LinearizationSearchBudget) -> LinearizationSearchResult {
     let watch = Stopwatch::start();
     let mut tree = LinearizationSearch::new(ops);
     for choices in 1_u32.. {
         match tree.advance() {
             Some(found) => return found,
             None if budget.memory_bytes < tree.visited_bytes => {
-                return OrderSearchResult::GaveUp("the memory for what was tried ran out");
+                return LinearizationSearchResult::GaveUp("the memory for what was tried ran out");
             }
             None if choices % CHOICES_PER_CLOCK_CHECK == 0 && budget.time < watch.elapsed() => {
-                return OrderSearchResult::GaveUp("the time ran out");
+                return LinearizationSearchResult::GaveUp("the time ran out");
             }
             None => {}
         }
     }
-    OrderSearchResult::GaveUp("the count of choices ran out")
+    LinearizationSearchResult::GaveUp("the count of choices ran out")
 }
 
 const NO_ENTRY: usize = usize::MAX;
@@ -351,7 +353,7 @@ struct BacktrackFrame {
 
 /// A memo entry: a set of linearized operations and the resulting state.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct SearchMemoKey {
+struct LinearizationMemoKey {
     state: Option<u64>,
     first: usize,
     bits: Box<[u64]>,
@@ -377,7 +379,7 @@ struct LinearizationSearch<'a> {
     /// One past the last completed, linearized operation.
     beyond: usize,
     choices: Vec<BacktrackFrame>,
-    visited: HashSet<SearchMemoKey>,
+    visited: HashSet<LinearizationMemoKey>,
     visited_bytes: usize,
 }
 
@@ -424,13 +426,13 @@ impl<'a> LinearizationSearch<'a> {
     }
 
     /// Looks at one entry; returns the result once there is one.
-    fn advance(&mut self) -> Option<OrderSearchResult> {
+    fn advance(&mut self) -> Option<LinearizationSearchResult> {
         if self.ended_ordered == self.ended {
-            return Some(OrderSearchResult::Linearizable);
+            return Some(LinearizationSearchResult::Linearizable);
         }
         let entry = self.entries[self.cursor];
         if !entry.is_call {
-            let Some(choice) = self.choices.pop() else { return Some(OrderSearchResult::Illegal) };
+            let Some(choice) = self.choices.pop() else { return Some(LinearizationSearchResult::Illegal) };
             self.backtrack(choice);
             self.cursor = self.entries[self.entry_indexes[choice.op].0].next;
             return None;
@@ -449,7 +451,7 @@ impl<'a> LinearizationSearch<'a> {
         let choice = BacktrackFrame { op, state: self.state, first: self.first, beyond: self.beyond };
         self.mark_linearized(op, next);
         let tried = self.memo_key();
-        let bytes = size_of::<SearchMemoKey>() + 16 + 8 * tried.bits.len();
+        let bytes = size_of::<LinearizationMemoKey>() + 16 + 8 * tried.bits.len();
         if !self.visited.insert(tried) {
             self.unmark_linearized(choice);
             return false;
@@ -498,12 +500,12 @@ impl<'a> LinearizationSearch<'a> {
         self.ordered[number / 64] & (1 << (number % 64)) != 0
     }
 
-    fn memo_key(&self) -> SearchMemoKey {
+    fn memo_key(&self) -> LinearizationMemoKey {
         // Words from the first gap to the last that is ordered, then those of the open operations.
         let ended = (self.first / 64)..(self.beyond.div_ceil(64)).max(self.first / 64);
         let open = (self.ended / 64).max(ended.end)..self.ordered.len();
         let words = self.ordered[ended].iter().chain(&self.ordered[open]);
-        SearchMemoKey { state: self.state, first: self.first, bits: words.copied().collect() }
+        LinearizationMemoKey { state: self.state, first: self.first, bits: words.copied().collect() }
     }
 
     fn unlink(&mut self, i: usize) {

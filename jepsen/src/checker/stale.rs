@@ -23,7 +23,7 @@ use std::time::Duration;
 use crate::checker::linearizable::effective_read_mode;
 use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
 use crate::history::{
-    ClientOperation, HistoryValue, KeyId, OperationFunction, OperationHistory, OperationOutcome, ReadMode,
+    HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, OperationHistory, ReadMode,
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -40,20 +40,20 @@ struct AcknowledgedMutation {
 }
 
 #[derive(Debug, Default)]
-struct MutationIndex {
+struct StaleCheckerWriteIndex {
     /// Per shard, by completion: the highest revision so far, and its operation.
     shards: BTreeMap<u32, Vec<(u64, u64, usize)>>,
     /// Per key, by completion: the latest invocation so far.
-    keys: BTreeMap<KeyId, Vec<AcknowledgedMutation>>,
+    keys: BTreeMap<HistoryKeyId, Vec<AcknowledgedMutation>>,
     /// Per key: start and end of each operation that may remove it.
-    removals: BTreeMap<KeyId, Vec<(u64, u64)>>,
+    removals: BTreeMap<HistoryKeyId, Vec<(u64, u64)>>,
     /// The writer of each value, acknowledged or not.
-    writers: BTreeMap<(KeyId, u64), usize>,
+    writers: BTreeMap<(HistoryKeyId, u64), usize>,
     evicts: bool,
 }
 
 /// How to judge a stale read that found no value.
-enum StaleMissVerdict {
+enum StaleReadMissVerdict {
     /// No value was written in time.
     Explained,
     /// A value was written, but may have been removed legitimately.
@@ -68,13 +68,13 @@ pub(crate) fn check_stale_reads(
     allowance: Duration,
     evicts: bool,
 ) -> Option<CheckerFinding> {
-    let mutations = MutationIndex { evicts, ..MutationIndex::from_history(history) };
+    let mutations = StaleCheckerWriteIndex { evicts, ..StaleCheckerWriteIndex::from_history(history) };
     let (mut verdict, mut count) = (CheckerVerdict::Valid, 0_usize);
     let (mut ageless, mut unchecked) = (0_usize, 0_usize);
     for (place, operation) in history.operations.iter().enumerate() {
         let is_stale = effective_read_mode(operation) == Some(ReadMode::Stale);
         let Some(response) = operation.ok_payload().filter(|_| is_stale) else { continue };
-        if operation.function != OperationFunction::Read {
+        if operation.function != JepsenOpFunction::Read {
             continue;
         }
         count += 1;
@@ -100,25 +100,25 @@ pub(crate) fn check_stale_reads(
     (count != 0).then_some(CheckerFinding { checker: "stale", verdict, evidence })
 }
 
-impl MutationIndex {
+impl StaleCheckerWriteIndex {
     fn from_history(history: &OperationHistory) -> Self {
         let mut all = Self::default();
-        let mut done: Vec<(Option<u32>, KeyId, AcknowledgedMutation)> = Vec::new();
+        let mut done: Vec<(Option<u32>, HistoryKeyId, AcknowledgedMutation)> = Vec::new();
         for (op_index, operation) in history.operations.iter().enumerate() {
             let Some(key) = operation.key else { continue };
             if let Some(made) = written_value(operation) {
                 all.writers.insert((key, made), op_index);
-            } else if operation.function != OperationFunction::Delete {
+            } else if operation.function != JepsenOpFunction::Delete {
                 continue;
             }
-            let deletes = operation.function == OperationFunction::Delete;
+            let deletes = operation.function == JepsenOpFunction::Delete;
             let without_ttl = !deletes && operation.ttl_ms.is_none();
-            let is_done = !matches!(operation.outcome, OperationOutcome::Fail(..));
+            let is_done = !matches!(operation.outcome, JepsenOpOutcome::Fail(..));
             if is_done && !without_ttl {
                 let span = (operation.call.index, operation.end_index());
                 all.removals.entry(key).or_default().push(span);
             }
-            if let OperationOutcome::Ok(end, response) = &operation.outcome {
+            if let JepsenOpOutcome::Ok(end, response) = &operation.outcome {
                 let (call, end, end_ns) = (operation.call.index, end.index, end.time_ns);
                 let revision = response.revision;
                 let one = AcknowledgedMutation { call, end, end_ns, revision, without_ttl, deletes, op_index };
@@ -170,8 +170,8 @@ impl MutationIndex {
         let by_then = done.partition_point(|done| done.end_ns < since_ns);
         let Some(value) = value else {
             return match self.classify_miss(key, operation, &done[..by_then]) {
-                StaleMissVerdict::MissedWrite(other) => Some(missed(other)),
-                StaleMissVerdict::Explained | StaleMissVerdict::Undecided => None,
+                StaleReadMissVerdict::MissedWrite(other) => Some(missed(other)),
+                StaleReadMissVerdict::Explained | StaleReadMissVerdict::Undecided => None,
             };
         };
         let written = history.operations[*self.writers.get(&(key, value))?].end_index();
@@ -185,33 +185,41 @@ impl MutationIndex {
         let Some((key, None, operation)) = observed_value(history, place) else { return false };
         let Some(done) = self.keys.get(&key) else { return false };
         let by_then = done.partition_point(|done| done.end_ns < since_ns);
-        matches!(self.classify_miss(key, operation, &done[..by_then]), StaleMissVerdict::Undecided)
+        matches!(self.classify_miss(key, operation, &done[..by_then]), StaleReadMissVerdict::Undecided)
     }
 
     /// Classifies an absence, given the writes acknowledged in time. The last invoked write without
     /// a ttl is the hardest to remove.
-    fn classify_miss(&self, key: KeyId, read: &ClientOperation, done: &[AcknowledgedMutation]) -> StaleMissVerdict {
+    fn classify_miss(
+        &self,
+        key: HistoryKeyId,
+        read: &JepsenClientOperation,
+        done: &[AcknowledgedMutation],
+    ) -> StaleReadMissVerdict {
         if done.iter().all(|done| done.deletes) {
-            return StaleMissVerdict::Explained;
+            return StaleReadMissVerdict::Explained;
         }
         if self.evicts {
-            return StaleMissVerdict::Undecided;
+            return StaleReadMissVerdict::Undecided;
         }
         let without_ttl = done.iter().filter(|done| done.without_ttl);
         let Some(last) = without_ttl.max_by_key(|done| done.call) else {
-            return StaleMissVerdict::Undecided;
+            return StaleReadMissVerdict::Undecided;
         };
         let end = read.end_index();
         let removes = |&(from, until): &(u64, u64)| last.call < until && from < end;
         let removals = self.removals.get(&key);
         if removals.is_some_and(|removals| removals.iter().any(removes)) {
-            return StaleMissVerdict::Undecided;
+            return StaleReadMissVerdict::Undecided;
         }
-        StaleMissVerdict::MissedWrite(last.op_index)
+        StaleReadMissVerdict::MissedWrite(last.op_index)
     }
 }
 
-fn observed_value(history: &OperationHistory, place: usize) -> Option<(KeyId, Option<u64>, &ClientOperation)> {
+fn observed_value(
+    history: &OperationHistory,
+    place: usize,
+) -> Option<(HistoryKeyId, Option<u64>, &JepsenClientOperation)> {
     let operation = &history.operations[place];
     let value = match operation.ok_payload()?.value {
         HistoryValue::Null => None,
@@ -221,11 +229,11 @@ fn observed_value(history: &OperationHistory, place: usize) -> Option<(KeyId, Op
     Some((operation.key?, value, operation))
 }
 
-fn written_value(operation: &ClientOperation) -> Option<u64> {
+fn written_value(operation: &JepsenClientOperation) -> Option<u64> {
     match (operation.function, &operation.value, &operation.outcome) {
-        (_, _, OperationOutcome::Fail(..)) => None,
-        (OperationFunction::Write | OperationFunction::Add, HistoryValue::One(value), _)
-        | (OperationFunction::Cas, HistoryValue::Pair(_, value), _) => Some(*value),
+        (_, _, JepsenOpOutcome::Fail(..)) => None,
+        (JepsenOpFunction::Write | JepsenOpFunction::Add, HistoryValue::One(value), _)
+        | (JepsenOpFunction::Cas, HistoryValue::Pair(_, value), _) => Some(*value),
         _ => None,
     }
 }

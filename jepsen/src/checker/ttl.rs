@@ -22,7 +22,9 @@
 use std::collections::BTreeMap;
 
 use crate::checker::{CheckerFinding, CheckerVerdict, CounterExample};
-use crate::history::{ClientOperation, HistoryValue, KeyId, OperationFunction, OperationHistory, OperationOutcome};
+use crate::history::{
+    HistoryKeyId, HistoryValue, JepsenClientOperation, JepsenOpFunction, JepsenOpOutcome, OperationHistory,
+};
 
 #[derive(Clone, Copy, Debug)]
 struct TtlMutation {
@@ -68,7 +70,7 @@ enum TtlMissVerdict {
 
 /// Checks all keys that were written with a time to live.
 pub(crate) fn check_ttl(history: &OperationHistory) -> Option<CheckerFinding> {
-    let mut keys: BTreeMap<KeyId, KeyTtlHistory> = BTreeMap::new();
+    let mut keys: BTreeMap<HistoryKeyId, KeyTtlHistory> = BTreeMap::new();
     for (place, operation) in history.operations.iter().enumerate() {
         if let Some(id) = operation.key {
             keys.entry(id).or_default().add_operation(history, place);
@@ -110,17 +112,17 @@ pub(crate) fn check_ttl(history: &OperationHistory) -> Option<CheckerFinding> {
 impl KeyTtlHistory {
     fn add_operation(&mut self, history: &OperationHistory, op_index: usize) {
         let operation = &history.operations[op_index];
-        let mutates = operation.function != OperationFunction::Read;
+        let mutates = operation.function != JepsenOpFunction::Read;
         self.expires |= mutates && operation.ttl_ms.is_some();
         let response = match &operation.outcome {
-            OperationOutcome::Ok(_, response) => response,
-            OperationOutcome::Open(..) => {
+            JepsenOpOutcome::Ok(_, response) => response,
+            JepsenOpOutcome::Open(..) => {
                 let ttl_ms = effective_ttl_ms(operation);
                 let call = operation.call.index;
                 self.open.extend(ttl_ms.map(|ttl_ms| IndeterminateMutation { call, ttl_ms }));
                 return;
             }
-            OperationOutcome::Fail(..) => return,
+            JepsenOpOutcome::Fail(..) => return,
         };
         let value = match (&operation.value, &response.value) {
             (_, HistoryValue::One(value)) if !mutates => Some(*value),
@@ -224,8 +226,8 @@ impl KeyTtlHistory {
 }
 
 /// The TTL of a mutation's result. `None`: no TTL, or a read.
-fn effective_ttl_ms(operation: &ClientOperation) -> Option<u64> {
-    let is_read = operation.function == OperationFunction::Read;
-    let lasts_ms = if operation.function == OperationFunction::Delete { Some(0) } else { operation.ttl_ms };
+fn effective_ttl_ms(operation: &JepsenClientOperation) -> Option<u64> {
+    let is_read = operation.function == JepsenOpFunction::Read;
+    let lasts_ms = if operation.function == JepsenOpFunction::Delete { Some(0) } else { operation.ttl_ms };
     lasts_ms.filter(|_| !is_read)
 }

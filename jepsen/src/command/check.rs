@@ -5,15 +5,15 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use serde::de::DeserializeOwned;
-use steadfast_cli::command::GlobalOptions;
+use steadfast_cli::command::GlobalCliOptions;
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::style::OutputFormat;
 
 use super::{JepsenError, print_stderr, print_stdout};
 use crate::checker::{self, CheckerResults, CheckerSettings, CheckerVerdict, CounterExample};
 use crate::history::{
-    self, BankAccount, ClientOperation, EventTime, HarnessComponent, HistoryProcess, HistoryValue, KeyId,
-    OperationFunction, OperationHistory,
+    self, BankAccount, HistoryIndexAndTime, HistoryKeyId, HistoryProcess, HistoryValue, JepsenClientOperation,
+    JepsenOpFunction, NemesisOrObserver, OperationHistory,
 };
 use crate::report;
 use crate::run::{self, folder};
@@ -33,13 +33,13 @@ or exited unexpectedly.";
 
 /// The arguments.
 #[derive(Clone, Debug, clap::Args)]
-pub struct CheckRunCliArgs {
+pub struct JepsenCheckCliArgs {
     /// The run's directory
     dir: PathBuf,
 }
 
-impl CheckRunCliArgs {
-    pub(super) fn run(self, globals: &GlobalOptions) -> Result<Exit, JepsenError> {
+impl JepsenCheckCliArgs {
+    pub(super) fn run(self, globals: &GlobalCliOptions) -> Result<Exit, JepsenError> {
         let verdict = check_and_print(&self.dir, globals)?;
         let outcome = read_run_outcome(&self.dir)?;
         print_unexpected_events(&outcome);
@@ -48,7 +48,7 @@ impl CheckRunCliArgs {
 }
 
 /// Checks the history in the folder of a run, writes and prints what was found, and returns it.
-pub(super) fn check_and_print(dir: &Path, globals: &GlobalOptions) -> Result<CheckerVerdict, JepsenError> {
+pub(super) fn check_and_print(dir: &Path, globals: &GlobalCliOptions) -> Result<CheckerVerdict, JepsenError> {
     let (history, settings, results) = check_run_folder(dir)?;
     if globals.output == OutputFormat::Json {
         print_stdout(&results.to_json(&history, &settings).to_string());
@@ -223,7 +223,7 @@ pub(crate) enum HistoryExportFormat {
 }
 
 impl ExportHistoryCliArgs {
-    pub(super) fn run(self, globals: &GlobalOptions) -> Result<Exit, JepsenError> {
+    pub(super) fn run(self, globals: &GlobalCliOptions) -> Result<Exit, JepsenError> {
         let history = read_history(&self.dir)?;
         let (path, text) = match self.format {
             HistoryExportFormat::Edn => (self.dir.join(folder::EDN_FILE), history_to_edn(&history)),
@@ -248,7 +248,7 @@ pub(crate) fn history_to_edn(history: &OperationHistory) -> String {
     }
     for event in history.faults.iter().chain(&history.comparisons) {
         let (index, time, function) = (event.index, event.time_ns, event.function.as_str());
-        let nemesis = event.process == HistoryProcess::Harness(HarnessComponent::Nemesis);
+        let nemesis = event.process == HistoryProcess::Harness(NemesisOrObserver::Nemesis);
         let (process, said) = match (&event.fault, &event.replicas) {
             (Some(fault), _) => ("nemesis", fault.to_string()),
             (None, Some(replicas)) => ("observer", serde_json::json!(replicas).to_string()),
@@ -264,7 +264,12 @@ pub(crate) fn history_to_edn(history: &OperationHistory) -> String {
     lines.into_iter().fold(String::new(), |text, (_, line)| text + &line + "\n")
 }
 
-fn format_edn_event(history: &OperationHistory, operation: &ClientOperation, at: EventTime, kind: &str) -> String {
+fn format_edn_event(
+    history: &OperationHistory,
+    operation: &JepsenClientOperation,
+    at: HistoryIndexAndTime,
+    kind: &str,
+) -> String {
     let function = operation.function.as_str();
     let response = operation.ok_payload().filter(|_| kind == "ok");
     let reads = operation.function.is_read();
@@ -274,7 +279,7 @@ fn format_edn_event(history: &OperationHistory, operation: &ClientOperation, at:
         at.index,
         at.time_ns,
         operation.process,
-        format_edn_value(history, operation.key, value, operation.function == OperationFunction::List)
+        format_edn_value(history, operation.key, value, operation.function == JepsenOpFunction::List)
     );
     let told = operation.response().filter(|_| kind != "invoke").map(|(_, response)| &response.accounts);
     let accounts = told.unwrap_or(&operation.accounts);
@@ -303,7 +308,12 @@ fn format_edn_event(history: &OperationHistory, operation: &ClientOperation, at:
 }
 
 /// Returns a value with its key. `ordered`: its elements are a list, which has an order.
-fn format_edn_value(history: &OperationHistory, key: Option<KeyId>, value: &HistoryValue, ordered: bool) -> String {
+fn format_edn_value(
+    history: &OperationHistory,
+    key: Option<HistoryKeyId>,
+    value: &HistoryValue,
+    ordered: bool,
+) -> String {
     let number = |value: &Option<u64>| value.map_or("nil".to_owned(), |value| value.to_string());
     let value = match value {
         HistoryValue::Null => "nil".to_owned(),

@@ -5,7 +5,7 @@ use steadfast_cli::command::tool::find_tool_executable;
 use steadfast_cli::exit::Exit;
 
 use super::{JepsenError, print_stdout};
-use crate::env::EnvironmentKind;
+use crate::env::JepsenEnvironmentKind;
 use crate::nemesis::FaultKind;
 use crate::probe::{HarnessSetup, HostFaultSupport, probe_fault_support};
 
@@ -46,19 +46,23 @@ impl DoctorCliArgs {
 }
 
 /// Finds the program of the nodes, and what can be done here.
-pub(super) fn detect_harness_setup(asked: Option<EnvironmentKind>) -> Result<HarnessSetup, JepsenError> {
+pub(super) fn detect_harness_setup(asked: Option<JepsenEnvironmentKind>) -> Result<HarnessSetup, JepsenError> {
     let program = find_tool_executable("steadfast")?;
-    if asked == Some(EnvironmentKind::Local) {
-        return Ok(HarnessSetup { environment: EnvironmentKind::Local, support: HostFaultSupport::default(), program });
+    if asked == Some(JepsenEnvironmentKind::Local) {
+        return Ok(HarnessSetup {
+            environment: JepsenEnvironmentKind::Local,
+            support: HostFaultSupport::default(),
+            program,
+        });
     }
     let support = probe_fault_support();
-    if let (Some(why), Some(EnvironmentKind::Netns)) = (&support.netns, asked) {
+    if let (Some(why), Some(JepsenEnvironmentKind::Netns)) = (&support.netns, asked) {
         let why = format!("--env netns: {why}; `steadfast jepsen doctor` says more");
         return Err(JepsenError::InvalidOptions(why));
     }
     Ok(HarnessSetup { environment: default_environment(&support), support, program })
 }
 
-fn default_environment(found: &HostFaultSupport) -> EnvironmentKind {
-    if found.netns.is_none() { EnvironmentKind::Netns } else { EnvironmentKind::Local }
+fn default_environment(found: &HostFaultSupport) -> JepsenEnvironmentKind {
+    if found.netns.is_none() { JepsenEnvironmentKind::Netns } else { JepsenEnvironmentKind::Local }
 }

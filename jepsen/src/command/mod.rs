@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use steadfast_cli::command::GlobalOptions;
+use steadfast_cli::command::GlobalCliOptions;
 use steadfast_cli::command::tool::{ToolNotFoundError, write_stdout};
 use steadfast_cli::exit::Exit;
 
@@ -44,7 +44,7 @@ pub enum JepsenCommand {
     Doctor(doctor::DoctorCliArgs),
     /// Check the history of a run again
     #[command(long_about = check::HELP)]
-    Check(check::CheckRunCliArgs),
+    Check(check::JepsenCheckCliArgs),
     /// Run nodes with deliberate bugs, and show which checks catch them
     #[command(long_about = mutants::HELP)]
     Mutants(mutants::MutantsCliArgs),
@@ -74,7 +74,7 @@ pub(crate) enum JepsenError {
 impl JepsenCommand {
     /// Executes the command, prints its result, and returns the exit code. `endpoints`: those that
     /// were typed.
-    pub fn run(self, globals: &GlobalOptions, endpoints: Option<&[String]>) -> ExitCode {
+    pub fn run(self, globals: &GlobalCliOptions, endpoints: Option<&[String]>) -> ExitCode {
         let done = match self {
             Self::Run(run) => run.run(globals, endpoints),
             Self::TestAll(all) => all.run(globals),
@@ -134,7 +134,7 @@ pub(crate) fn print_stdout(text: &str) {
 mod tests {
     use std::fs;
 
-    use steadfast_cli::command::tool::ToolCommandLine;
+    use steadfast_cli::command::tool::ExternalToolCliArgs;
 
     use super::check::{check_and_write_results, format_results, history_to_edn, read_history, verdict_exit_code};
     use super::*;
@@ -151,7 +151,7 @@ mod tests {
 "#;
 
     #[test]
-    fn finished_run_can_be_rechecked() {
+    fn finished_jepsen_run_can_be_rechecked() {
         let dir = tempfile::tempdir().expect("there is room for a file");
         let missing = read_history(dir.path()).expect_err("there is no history");
         assert!(matches!(missing, JepsenError::NoRun(_)) && missing.exit_code() == Exit::Usage);
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_check_removes_earlier_results() {
+    fn failed_jepsen_recheck_removes_earlier_result_files() {
         let dir = tempfile::tempdir().expect("there is room for a file");
         let put = |name: &str, text: &str| {
             fs::write(dir.path().join(name), text).expect("there is room for a file");
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn recheck_includes_the_runs_outcome() {
+    fn jepsen_recheck_includes_the_runs_outcome() {
         let dir = tempfile::tempdir().expect("there is room for a file");
         let exits = |outcome: &TestRunOutcome| {
             let run = serde_json::json!({ "options": {}, "outcome": outcome }).to_string();
@@ -290,7 +290,7 @@ mod tests {
 
     /// An extract of a real run, in which a follower was shut out after a stall. No answer was wrong.
     #[test]
-    fn run_that_lost_a_replica_does_not_pass() {
+    fn jepsen_run_that_lost_a_replica_does_not_pass() {
         let kept = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/stalled-follower");
         let dir = tempfile::tempdir().expect("there is room for a folder");
         for name in [folder::HISTORY_FILE, folder::SETTINGS_FILE, folder::RUN_FILE] {
@@ -319,7 +319,7 @@ mod tests {
 
     #[test]
     fn help_of_every_command_has_examples_that_parse() {
-        let line = <ToolCommandLine<JepsenCommand> as clap::CommandFactory>::command();
+        let line = <ExternalToolCliArgs<JepsenCommand> as clap::CommandFactory>::command();
         let mut helps = vec![HELP.to_owned()];
         for command in line.get_subcommands().filter(|it| it.get_name() != "help") {
             helps.push(command.get_long_about().map(ToString::to_string).unwrap_or_default());

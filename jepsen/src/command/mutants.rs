@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::json;
-use steadfast_cli::command::GlobalOptions;
+use steadfast_cli::command::GlobalCliOptions;
 use steadfast_cli::exit::Exit;
 use steadfast_cli::output::style::OutputFormat;
 use tokio::time::Instant;
@@ -15,7 +15,7 @@ use super::doctor::detect_harness_setup;
 use super::run::{parse_duration, run_interruptibly};
 use super::{JepsenError, check, print_stderr, print_stdout};
 use crate::checker::{CheckerResults, CheckerVerdict};
-use crate::env::EnvironmentKind;
+use crate::env::JepsenEnvironmentKind;
 use crate::mutants::{
     CAUGHT_BY_UNIT_TEST, MUTANT_ENV_VAR, MUTANT_SCENARIOS, MutantExpectation, MutantScenario, mutant_names,
 };
@@ -78,7 +78,7 @@ impl MutantScenario {
             environment: environment.map(|(name, value)| (name.into(), value.into())).collect(),
             fault_free_start: FAULT_FREE_START,
             // A journal that commits by itself would save what nobody synced.
-            journal_commit_s: (setup.environment == EnvironmentKind::Netns).then_some(300),
+            journal_commit_s: (setup.environment == JepsenEnvironmentKind::Netns).then_some(300),
             schedule: Some(schedule),
             ..TestRunOptions::new(setup.clone(), self.workload, seed, folder.to_owned())
         }
@@ -150,7 +150,7 @@ pub struct MutantsCliArgs {
 
     /// Node environment [default: netns if `doctor` reports it available]
     #[arg(long, value_name = "NAME")]
-    env: Option<EnvironmentKind>,
+    env: Option<JepsenEnvironmentKind>,
 
     /// Time limit per mutant across runs, such as 90s
     #[arg(long, value_name = "DURATION", default_value = "90s", value_parser = parse_duration)]
@@ -184,7 +184,7 @@ pub(crate) struct MutantReportRow {
 }
 
 impl MutantsCliArgs {
-    pub(crate) fn run(&self, globals: &GlobalOptions) -> Result<Exit, JepsenError> {
+    pub(crate) fn run(&self, globals: &GlobalCliOptions) -> Result<Exit, JepsenError> {
         let setup = detect_harness_setup(self.env)?;
         check_built_with_mutants(&setup.program)?;
         let folder = super::run::create_run_folder(self.dir.as_deref(), "mutants", self.seed)
@@ -389,7 +389,7 @@ mod tests {
     use crate::run::folder;
 
     #[test]
-    fn control_run_is_checked_against_its_options() {
+    fn mutants_control_run_is_checked_against_its_options() {
         let dir = tempfile::tempdir().expect("there is room for a folder");
         let mut lines = String::new();
         for index in 0..200 {

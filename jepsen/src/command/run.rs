@@ -6,13 +6,13 @@ use std::{fs, io};
 
 use steadfast_cli::api::duration::parse_ms;
 use steadfast_cli::client::token::Token;
-use steadfast_cli::command::GlobalOptions;
+use steadfast_cli::command::GlobalCliOptions;
 use steadfast_cli::exit::Exit;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::command::doctor::detect_harness_setup;
 use crate::command::{JepsenError, check, print_stderr};
-use crate::env::EnvironmentKind;
+use crate::env::JepsenEnvironmentKind;
 use crate::mutants;
 use crate::nemesis::{FaultKind, FaultSchedule};
 use crate::probe::{HarnessSetup, HostFaultSupport};
@@ -80,7 +80,7 @@ pub struct JepsenRunCliArgs {
 
     /// Node environment [default: netns if `doctor` reports it available]
     #[arg(long, value_name = "NAME")]
-    env: Option<EnvironmentKind>,
+    env: Option<JepsenEnvironmentKind>,
 
     /// Replay the faults and seed in this file. Pass the original workload, nodes, shards, clients
     /// and time, which are in run.json
@@ -101,14 +101,14 @@ struct FaultKindList(Vec<FaultKind>);
 
 impl JepsenRunCliArgs {
     /// Runs the command. `endpoints`: those of an existing cluster, if given.
-    pub(crate) fn run(&self, globals: &GlobalOptions, endpoints: Option<&[String]>) -> Result<Exit, JepsenError> {
+    pub(crate) fn run(&self, globals: &GlobalCliOptions, endpoints: Option<&[String]>) -> Result<Exit, JepsenError> {
         let ours = endpoints.is_none();
         let setup = if ours {
             detect_harness_setup(self.env)?
         } else {
             // Nothing is started for an existing cluster.
             HarnessSetup {
-                environment: EnvironmentKind::Local,
+                environment: JepsenEnvironmentKind::Local,
                 support: HostFaultSupport::default(),
                 program: PathBuf::new(),
             }

@@ -8,17 +8,17 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use serde::Serialize;
-use steadfast_cli::command::GlobalOptions;
+use steadfast_cli::command::GlobalCliOptions;
 use steadfast_cli::exit::Exit;
 use steadfast_cli::html::escape_html;
 use steadfast_cli::output::style::OutputFormat;
 
-use crate::checker::coverage::CoverageMinimums;
+use crate::checker::coverage::JepsenCoverageMinimums;
 use crate::checker::{CheckerFinding, CheckerVerdict};
 use crate::command::doctor::detect_harness_setup;
 use crate::command::run::{create_run_folder, run_interruptibly};
 use crate::command::{JepsenError, check, print_stderr, print_stdout};
-use crate::env::EnvironmentKind;
+use crate::env::JepsenEnvironmentKind;
 use crate::history::Stopwatch;
 use crate::nemesis::FaultKind;
 use crate::probe::HarnessSetup;
@@ -51,7 +51,7 @@ const CONCURRENCY: usize = 9;
 pub struct TestAllCliArgs {
     /// Test profile
     #[arg(long, value_name = "NAME", default_value = "ci")]
-    profile: SuiteProfile,
+    profile: JepsenSuiteProfile,
 
     /// Random seed [default: 1 for ci, random for nightly]
     #[arg(long, value_name = "NUMBER")]
@@ -59,22 +59,22 @@ pub struct TestAllCliArgs {
 
     /// Node environment [default: netns if `doctor` reports it available]
     #[arg(long, value_name = "NAME")]
-    env: Option<EnvironmentKind>,
+    env: Option<JepsenEnvironmentKind>,
 
     /// Output directory, which must be empty or absent [default: a new one in jepsen-runs]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
 
-struct SuiteContext {
+struct JepsenSuiteContext {
     seed: u64,
     setup: HarnessSetup,
     folder: PathBuf,
-    minima: CoverageMinimums,
+    minima: JepsenCoverageMinimums,
 }
 
 impl TestAllCliArgs {
-    pub(super) fn run(&self, globals: &GlobalOptions) -> Result<Exit, JepsenError> {
+    pub(super) fn run(&self, globals: &GlobalCliOptions) -> Result<Exit, JepsenError> {
         let setup = detect_harness_setup(self.env)?;
         let common = self.suite_context(setup, globals.quiet).map_err(JepsenError::InvalidOptions)?;
         let mut ran = Vec::new();
@@ -85,7 +85,7 @@ impl TestAllCliArgs {
             }
             ran.push(one);
         }
-        let lenient = self.profile != SuiteProfile::Nightly;
+        let lenient = self.profile != JepsenSuiteProfile::Nightly;
         let summary = SuiteSummary::new(self.profile_name(), common.seed, lenient, ran);
         let json = serde_json::to_string_pretty(&summary).expect("it becomes JSON");
         check::write_file(common.folder.join("summary.json"), json.as_bytes())?;
@@ -99,34 +99,35 @@ impl TestAllCliArgs {
         value.get_name().to_owned()
     }
 
-    fn suite_context(&self, setup: HarnessSetup, quiet: bool) -> Result<SuiteContext, String> {
+    fn suite_context(&self, setup: HarnessSetup, quiet: bool) -> Result<JepsenSuiteContext, String> {
         let seed = self.seed.unwrap_or_else(|| match self.profile {
-            SuiteProfile::Ci | SuiteProfile::Cache | SuiteProfile::Lists => 1,
-            SuiteProfile::Nightly => rand::random::<u32>().into(),
+            JepsenSuiteProfile::Ci | JepsenSuiteProfile::Cache | JepsenSuiteProfile::Lists => 1,
+            JepsenSuiteProfile::Nightly => rand::random::<u32>().into(),
         });
         let folder = create_run_folder(self.dir.as_deref(), &self.profile_name(), seed)?;
         // On a loaded machine a phase may be nearly over when it begins.
-        let little = CoverageMinimums { ok: 50, ok_per_function: 0, ok_per_phase: 0, ..CoverageMinimums::default() };
+        let little =
+            JepsenCoverageMinimums { ok: 50, ok_per_function: 0, ok_per_phase: 0, ..JepsenCoverageMinimums::default() };
         let minima = match self.profile {
-            SuiteProfile::Ci | SuiteProfile::Cache | SuiteProfile::Lists => {
-                CoverageMinimums { ok_per_shard: 0, ..little }
+            JepsenSuiteProfile::Ci | JepsenSuiteProfile::Cache | JepsenSuiteProfile::Lists => {
+                JepsenCoverageMinimums { ok_per_shard: 0, ..little }
             }
-            SuiteProfile::Nightly => CoverageMinimums::default(),
+            JepsenSuiteProfile::Nightly => JepsenCoverageMinimums::default(),
         };
         if !quiet {
             let kind = format!("{:?}", setup.environment).to_lowercase();
             print_stderr(&format!("seed {seed}, nodes in {kind}, all in {}", folder.display()));
         }
-        Ok(SuiteContext { seed, setup, folder, minima })
+        Ok(JepsenSuiteContext { seed, setup, folder, minima })
     }
 }
 
-impl SuiteContext {
+impl JepsenSuiteContext {
     /// Skips what this machine cannot do.
-    fn run_scenario(&self, cell: &TestScenario) -> Result<ScenarioResult, JepsenError> {
+    fn run_scenario(&self, cell: &JepsenScenario) -> Result<ScenarioResult, JepsenError> {
         let watch = Stopwatch::start();
         let mut skipped = BTreeMap::new();
-        let mut able = TestScenario { nemeses: Vec::new(), ..cell.clone() };
+        let mut able = JepsenScenario { nemeses: Vec::new(), ..cell.clone() };
         for &nemesis in &cell.nemeses {
             match self.setup.why_unsupported(nemesis) {
                 Some(why) => drop(skipped.insert(nemesis.name(), why)),
@@ -156,7 +157,7 @@ impl SuiteContext {
         Ok(ran)
     }
 
-    fn run_and_check_once(&self, cell: &TestScenario, ran: &mut ScenarioResult) -> Result<(), JepsenError> {
+    fn run_and_check_once(&self, cell: &JepsenScenario, ran: &mut ScenarioResult) -> Result<(), JepsenError> {
         let options = self.run_options(cell, &ran.cell, ran.attempts)?;
         ran.folder = Some(options.folder.clone());
         let outcome = match run_interruptibly(run::execute_run(&options)) {
@@ -179,7 +180,7 @@ impl SuiteContext {
         Ok(())
     }
 
-    fn run_options(&self, cell: &TestScenario, name: &str, attempt: u32) -> Result<TestRunOptions, JepsenError> {
+    fn run_options(&self, cell: &JepsenScenario, name: &str, attempt: u32) -> Result<TestRunOptions, JepsenError> {
         let folder = match attempt {
             1 => self.folder.join(name),
             _ => self.folder.join(format!("{name}-{attempt}")),
@@ -219,7 +220,7 @@ fn summarize_problems(findings: &[CheckerFinding], outcome: &TestRunOutcome) -> 
 
 /// How much is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum SuiteProfile {
+enum JepsenSuiteProfile {
     /// Every workload and every fault once, within six minutes on two cores
     Ci,
     /// Eviction on nodes short of memory, within a minute
@@ -232,14 +233,14 @@ enum SuiteProfile {
 
 /// One run of a profile.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct TestScenario {
+struct JepsenScenario {
     workload: WorkloadKind,
     protocol: WorkloadProtocol,
     nemeses: Vec<FaultKind>,
     time: Duration,
 }
 
-impl TestScenario {
+impl JepsenScenario {
     fn new(workload: WorkloadKind, nemeses: &[FaultKind], seconds: u64) -> Self {
         let (nemeses, time) = (nemeses.to_vec(), Duration::from_secs(seconds));
         Self { workload, protocol: workload.default_protocol(), nemeses, time }
@@ -262,8 +263,8 @@ impl TestScenario {
     }
 }
 
-impl SuiteProfile {
-    fn scenarios(self) -> Vec<TestScenario> {
+impl JepsenSuiteProfile {
+    fn scenarios(self) -> Vec<JepsenScenario> {
         use FaultKind::{
             BitFlip, ClockJump, ClockStrobe, DamagedLog, DiskFreeze, DiskFull, Kill, Membership, OldDirectory,
             Partition, Pause, PowerCut, PowerCutAll, SlowSync, Snapshot, SyncError, Transfer, Truncate,
@@ -271,36 +272,37 @@ impl SuiteProfile {
         match self {
             // Long enough for each fault to have its turn, whatever the seed.
             Self::Ci => vec![
-                TestScenario::new(WorkloadKind::Register, &[Kill, Partition, Pause, Membership], 25),
-                TestScenario::new(WorkloadKind::Cas, &[Kill, Transfer], 12).over_redis(),
-                TestScenario::new(WorkloadKind::Ttl, &[Kill, Snapshot, ClockJump, ClockStrobe], 20),
+                JepsenScenario::new(WorkloadKind::Register, &[Kill, Partition, Pause, Membership], 25),
+                JepsenScenario::new(WorkloadKind::Cas, &[Kill, Transfer], 12).over_redis(),
+                JepsenScenario::new(WorkloadKind::Ttl, &[Kill, Snapshot, ClockJump, ClockStrobe], 20),
                 // Separate, because a node that refuses to start is not hit again.
-                TestScenario::new(WorkloadKind::Set, &[BitFlip], 6),
-                TestScenario::new(WorkloadKind::Counter, &[Truncate], 6),
-                TestScenario::new(WorkloadKind::Set, &[PowerCut, PowerCutAll], 10),
-                TestScenario::new(WorkloadKind::Bank, &[DiskFull, DiskFreeze, SyncError], 22),
-                TestScenario::new(WorkloadKind::Set, &[SlowSync, OldDirectory, DamagedLog], 22),
+                JepsenScenario::new(WorkloadKind::Set, &[BitFlip], 6),
+                JepsenScenario::new(WorkloadKind::Counter, &[Truncate], 6),
+                JepsenScenario::new(WorkloadKind::Set, &[PowerCut, PowerCutAll], 10),
+                JepsenScenario::new(WorkloadKind::Bank, &[DiskFull, DiskFreeze, SyncError], 22),
+                JepsenScenario::new(WorkloadKind::Set, &[SlowSync, OldDirectory, DamagedLog], 22),
             ],
             Self::Cache => vec![
-                TestScenario::new(WorkloadKind::Cache, &[Kill, Transfer], 10),
-                TestScenario::new(WorkloadKind::Cache, &[Partition, Snapshot], 10),
+                JepsenScenario::new(WorkloadKind::Cache, &[Kill, Transfer], 10),
+                JepsenScenario::new(WorkloadKind::Cache, &[Partition, Snapshot], 10),
             ],
             Self::Lists => vec![
-                TestScenario::new(WorkloadKind::Append, &[Kill, Partition, Pause], 25),
-                TestScenario::new(WorkloadKind::Queue, &[Kill, Partition, Pause], 25),
+                JepsenScenario::new(WorkloadKind::Append, &[Kill, Partition, Pause], 25),
+                JepsenScenario::new(WorkloadKind::Queue, &[Kill, Partition, Pause], 25),
             ],
             Self::Nightly => {
                 let under = |workload: &WorkloadKind| {
                     let workload = *workload;
                     let each = FaultKind::value_variants().iter();
-                    let mut cells: Vec<_> = each.map(|nemesis| TestScenario::new(workload, &[*nemesis], 60)).collect();
-                    cells.push(TestScenario::new(workload, &[Kill, Partition, Pause], 60));
+                    let mut cells: Vec<_> =
+                        each.map(|nemesis| JepsenScenario::new(workload, &[*nemesis], 60)).collect();
+                    cells.push(JepsenScenario::new(workload, &[Kill, Partition, Pause], 60));
                     if workload.default_protocol() == WorkloadProtocol::Http
                         && workload.why_unsupported(WorkloadProtocol::Redis).is_none()
                     {
-                        cells.push(TestScenario::new(workload, &[Kill, Partition, Pause], 60).over_redis());
+                        cells.push(JepsenScenario::new(workload, &[Kill, Partition, Pause], 60).over_redis());
                     }
-                    cells.push(TestScenario::new(workload, &[Membership, Kill, Partition], 90));
+                    cells.push(JepsenScenario::new(workload, &[Membership, Kill, Partition], 90));
                     cells
                 };
                 WorkloadKind::value_variants().iter().flat_map(under).collect()
@@ -426,12 +428,12 @@ mod tests {
     use crate::workload::WorkloadKind;
 
     #[test]
-    fn profiles_run_every_workload_and_fault_long_enough() {
-        for profile in [SuiteProfile::Ci, SuiteProfile::Nightly] {
+    fn jepsen_profiles_run_every_workload_and_fault_long_enough() {
+        for profile in [JepsenSuiteProfile::Ci, JepsenSuiteProfile::Nightly] {
             let cells = profile.scenarios();
             for workload in WorkloadKind::value_variants() {
                 // These have profiles of their own.
-                let is_elsewhere = profile == SuiteProfile::Ci
+                let is_elsewhere = profile == JepsenSuiteProfile::Ci
                     && matches!(workload, WorkloadKind::Cache | WorkloadKind::Append | WorkloadKind::Queue);
                 let is_here = cells.iter().any(|cell| cell.workload == *workload);
                 assert!(is_here != is_elsewhere, "{workload:?}");
@@ -439,7 +441,7 @@ mod tests {
             for nemesis in FaultKind::value_variants() {
                 assert!(cells.iter().any(|cell| cell.nemeses.contains(nemesis)), "{nemesis:?}");
             }
-            let mut names: Vec<_> = cells.iter().map(TestScenario::name).collect();
+            let mut names: Vec<_> = cells.iter().map(JepsenScenario::name).collect();
             names.sort_unstable();
             names.dedup();
             assert_eq!(names.len(), cells.len());
@@ -469,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn suite_exit_code_is_the_most_severe() {
+    fn jepsen_suite_exits_with_the_most_severe_code_of_its_runs() {
         let valid = || scenario_result("valid", Exit::Done, &[]);
         let unknown = || scenario_result("unknown", Exit::Undecided, &[]);
         let ill = || scenario_result("failed", Exit::Unhealthy, &[]);

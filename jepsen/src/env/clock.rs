@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::system::SystemToolError;
+use super::system::HostProgramError;
 use super::{TestEnvironmentError, env_error};
 
 /// Where distributions put the library, below `/usr`.
@@ -15,9 +15,9 @@ const LIBRARY_DIRS: [&str; 5] = ["lib/x86_64-linux-gnu", "lib/aarch64-linux-gnu"
 /// The variant for programs with threads.
 const LIBRARY: &str = "libfaketimeMT.so.1";
 
-pub(crate) fn find_libfaketime() -> Result<PathBuf, SystemToolError> {
+pub(crate) fn find_libfaketime() -> Result<PathBuf, HostProgramError> {
     let files = LIBRARY_DIRS.map(|folder| Path::new("/usr").join(folder).join("faketime").join(LIBRARY));
-    let missing = SystemToolError::Missing { name: "libfaketime", package: "faketime" };
+    let missing = HostProgramError::Missing { name: "libfaketime", package: "faketime" };
     files.into_iter().find(|file| file.is_file()).ok_or(missing)
 }
 
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn offsets_below_a_second_keep_their_sign() {
+    fn clock_fault_offsets_below_a_second_keep_their_sign() {
         assert_eq!([0, -128, 61_005].map(format_offset), ["+0.000\n", "-0.128\n", "+61.005\n"]);
     }
 }

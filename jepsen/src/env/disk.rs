@@ -16,7 +16,9 @@ use rand::rngs::StdRng;
 use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
 use serde::{Deserialize, Serialize};
 
-use crate::env::system::{CleanupLedger, FSFREEZE, HostChange, MKFS, MOUNT, UMOUNT, path_to_str, run_blocking};
+use crate::env::system::{
+    CleanupLedger, FSFREEZE, HostResourceToCleanUp, MKFS, MOUNT, UMOUNT, path_to_str, run_blocking,
+};
 use crate::env::{TestEnvironmentError, env_error};
 
 /// The image file is sparse.
@@ -30,7 +32,7 @@ const CANARY_FILE: &str = "canary";
 const BALLAST_FILE: &str = "ballast";
 
 #[derive(Clone, Debug)]
-pub(crate) struct LoopDisk {
+pub(crate) struct LoopbackTestDisk {
     pub(crate) mount_point: PathBuf,
     image: PathBuf,
     /// Seconds between two commits of its journal; `None`: as the system does.
@@ -46,7 +48,7 @@ pub(crate) struct PowerCutLoss {
     pub(crate) canary_bytes: u64,
 }
 
-impl LoopDisk {
+impl LoopbackTestDisk {
     /// Makes the file, the file system and the mount.
     pub(crate) async fn create(
         folder: &Path,
@@ -62,7 +64,7 @@ impl LoopDisk {
             .map_err(|error| env_error(&format!("{} cannot be made", mount_point.display()), error))?;
         MKFS.run(&["-q", "-F", "-m", "0", path_to_str(&image)]).await?;
         ledger
-            .record(&HostChange::Mount { at: mount_point.clone(), image: image.clone() })
+            .record(&HostResourceToCleanUp::Mount { at: mount_point.clone(), image: image.clone() })
             .map_err(|error| env_error("the ledger cannot be written", error))?;
         let disk = Self { mount_point, image, journal_commit_s };
         disk.mount().await?;
@@ -245,7 +247,7 @@ pub(crate) enum CorruptionMethod {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct CorruptionRecord {
+pub(crate) struct InjectedCorruption {
     /// The file, within the node's directory.
     pub(crate) file: PathBuf,
     /// From which byte on.
@@ -276,7 +278,7 @@ pub(crate) fn corrupt_data_dir(
     part: CorruptionTarget,
     how: CorruptionMethod,
     random: &mut StdRng,
-) -> io::Result<Option<CorruptionRecord>> {
+) -> io::Result<Option<InjectedCorruption>> {
     let Some((file, range)) = corruption_range(data, part, random)? else { return Ok(None) };
     if range.is_empty() {
         return Ok(None);
@@ -302,7 +304,7 @@ pub(crate) fn corrupt_data_dir(
     };
     open.sync_all()?;
     let file = file.strip_prefix(data).map(Path::to_owned).unwrap_or(file);
-    Ok(Some(CorruptionRecord { file, offset, bytes }))
+    Ok(Some(InjectedCorruption { file, offset, bytes }))
 }
 
 /// Returns a file, and the bytes of it to choose from.
@@ -383,7 +385,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lost_bytes_are_counted() {
+    fn power_cut_loss_is_counted_from_changed_disk_blocks() {
         let file = |name: &str, blocks: &[u64]| (PathBuf::from(name), blocks.to_vec());
         let before = DiskBlockHashes([file("a", &[1, 2, 3]), file("x/canary", &[4, 5])].into());
         let after = DiskBlockHashes([file("a", &[1, 9]), file("b", &[7])].into());
@@ -411,7 +413,7 @@ mod tests {
     }
 
     /// Returns the corruption, and the offsets that changed.
-    fn corrupt_and_diff(part: CorruptionTarget, how: CorruptionMethod, seed: u64) -> (CorruptionRecord, Vec<usize>) {
+    fn corrupt_and_diff(part: CorruptionTarget, how: CorruptionMethod, seed: u64) -> (InjectedCorruption, Vec<usize>) {
         let root = sample_data_dir();
         let files = [root.path().join("log/1.log"), root.path().join("snapshots/1/7/db")];
         let before = files.clone().map(|file| fs::read(file).expect("it is there"));
@@ -427,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn one_bit_flips_in_the_chosen_part() {
+    fn corruption_fault_flips_one_bit_in_the_chosen_part_of_a_file() {
         let blocks = |from: usize, bytes: usize| from * BLOCK_BYTES + 88..from * BLOCK_BYTES + 88 + bytes;
         for seed in 0..50 {
             let at = |part| {
@@ -446,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_cuts_the_file_in_the_chosen_part() {
+    fn truncation_fault_cuts_the_file_in_the_chosen_part() {
         let (done, differs) = corrupt_and_diff(CorruptionTarget::Tail, CorruptionMethod::Truncate, 1);
         let offset = 4 * BLOCK_BYTES + 88 + 35;
         assert_eq!((done.offset, differs.first()), (offset as u64, Some(&offset)));

@@ -32,12 +32,13 @@ pub(crate) mod process;
 pub(crate) mod system;
 
 use clock::FakeWallClock;
-use disk::LoopDisk;
-use network::{NamespaceBridge, ProxyNetwork};
+use disk::LoopbackTestDisk;
+use network::{NetnsBridge, PartitionProxyNetwork};
 use node::{TestNodeConfig, TestNodeProcess};
 use process::ProcessIdentity;
 use system::{
-    CleanupLedger, HostChange, IP, LEDGER_DIR, LOSETUP, MKFS, MOUNT, NSENTER, SystemTool, SystemToolError, TC, UMOUNT,
+    CleanupLedger, HostProgramError, HostResourceToCleanUp, IP, LEDGER_DIR, LOSETUP, MKFS, MOUNT, NSENTER,
+    RequiredHostProgram, TC, UMOUNT,
 };
 
 /// The ports of a node that has an address of its own.
@@ -46,11 +47,11 @@ const PEER_PORT: u16 = 7401;
 /// The offset from the HTTP port to the Redis ports, the same on all nodes.
 const REDIS_PORT_OFFSET: u16 = 200;
 const REDIS_CLUSTER_PORT_OFFSET: u16 = 300;
-pub(crate) const NETNS_REQUIRED_TOOLS: [SystemTool; 7] = [IP, TC, NSENTER, MKFS, MOUNT, UMOUNT, LOSETUP];
+pub(crate) const NETNS_REQUIRED_TOOLS: [RequiredHostProgram; 7] = [IP, TC, NSENTER, MKFS, MOUNT, UMOUNT, LOSETUP];
 
 /// Where nodes live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum EnvironmentKind {
+pub(crate) enum JepsenEnvironmentKind {
     /// Separate network namespaces and disks. Requires root.
     Netns,
     /// Loopback and plain directories.
@@ -65,8 +66,8 @@ pub(crate) struct DirectedLink {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct EnvironmentSpec {
-    pub(crate) kind: EnvironmentKind,
+pub(crate) struct JepsenEnvironmentSpec {
+    pub(crate) kind: JepsenEnvironmentKind,
     pub(crate) nodes: u32,
     /// The run's folder, absolute.
     pub(crate) folder: PathBuf,
@@ -80,7 +81,7 @@ pub(crate) struct EnvironmentSpec {
 #[derive(Debug, thiserror::Error)]
 pub enum TestEnvironmentError {
     #[error(transparent)]
-    Tool(#[from] SystemToolError),
+    Tool(#[from] HostProgramError),
     #[error("{0}")]
     Other(String),
 }
@@ -100,15 +101,15 @@ pub(crate) struct TestEnvironment {
     /// The nodes, by id from 1.
     pub(crate) nodes: Vec<TestNodeProcess>,
     /// Their disks, if they have some.
-    pub(crate) disks: Vec<LoopDisk>,
-    network: NetworkBackend,
+    pub(crate) disks: Vec<LoopbackTestDisk>,
+    network: JepsenNetworkBackend,
     ledger: Option<CleanupLedger>,
 }
 
 #[derive(Debug)]
-enum NetworkBackend {
-    Bridge(NamespaceBridge),
-    Proxies(ProxyNetwork),
+enum JepsenNetworkBackend {
+    Bridge(NetnsBridge),
+    Proxies(PartitionProxyNetwork),
 }
 
 /// Returns their names.
@@ -119,14 +120,14 @@ pub(crate) fn clean_up_earlier_runs() -> Result<Vec<String>, TestEnvironmentErro
 
 impl TestEnvironment {
     /// Creates the network and disks. The nodes do not run yet.
-    pub(crate) async fn create(plan: &EnvironmentSpec) -> Result<Self, TestEnvironmentError> {
+    pub(crate) async fn create(plan: &JepsenEnvironmentSpec) -> Result<Self, TestEnvironmentError> {
         match plan.kind {
-            EnvironmentKind::Netns => Self::create_with_namespaces(plan).await,
-            EnvironmentKind::Local => Self::create_on_loopback(plan).await,
+            JepsenEnvironmentKind::Netns => Self::create_with_namespaces(plan).await,
+            JepsenEnvironmentKind::Local => Self::create_on_loopback(plan).await,
         }
     }
 
-    async fn create_with_namespaces(plan: &EnvironmentSpec) -> Result<Self, TestEnvironmentError> {
+    async fn create_with_namespaces(plan: &JepsenEnvironmentSpec) -> Result<Self, TestEnvironmentError> {
         for tool in NETNS_REQUIRED_TOOLS {
             tool.find_path()?;
         }
@@ -144,14 +145,14 @@ impl TestEnvironment {
     }
 
     async fn create_namespace_resources(
-        plan: &EnvironmentSpec,
+        plan: &JepsenEnvironmentSpec,
         name: &str,
         ledger: &mut CleanupLedger,
-    ) -> Result<(NetworkBackend, Vec<LoopDisk>, Vec<TestNodeProcess>), TestEnvironmentError> {
-        let bridge = NamespaceBridge::create(name, plan.nodes, ledger).await?;
+    ) -> Result<(JepsenNetworkBackend, Vec<LoopbackTestDisk>, Vec<TestNodeProcess>), TestEnvironmentError> {
+        let bridge = NetnsBridge::create(name, plan.nodes, ledger).await?;
         let (mut disks, mut nodes) = (Vec::new(), Vec::new());
         for id in 1..=plan.nodes {
-            let disk = LoopDisk::create(&plan.folder, id, plan.journal_commit_s, ledger).await?;
+            let disk = LoopbackTestDisk::create(&plan.folder, id, plan.journal_commit_s, ledger).await?;
             let address = bridge.node_address(id);
             let space = format!("--net=/run/netns/{}", bridge.namespace_name(id));
             nodes.push(TestNodeProcess::new(
@@ -170,11 +171,11 @@ impl TestEnvironment {
             ));
             disks.push(disk);
         }
-        Ok((NetworkBackend::Bridge(bridge), disks, nodes))
+        Ok((JepsenNetworkBackend::Bridge(bridge), disks, nodes))
     }
 
-    async fn create_on_loopback(plan: &EnvironmentSpec) -> Result<Self, TestEnvironmentError> {
-        let mut proxies = ProxyNetwork::default();
+    async fn create_on_loopback(plan: &JepsenEnvironmentSpec) -> Result<Self, TestEnvironmentError> {
+        let mut proxies = PartitionProxyNetwork::default();
         let mut nodes = Vec::new();
         let ip = loopback_address_for_run(std::process::id()).into();
         for id in 1..=plan.nodes {
@@ -198,7 +199,7 @@ impl TestEnvironment {
                 plan.log_path(id),
             ));
         }
-        Ok(Self { nodes, disks: Vec::new(), network: NetworkBackend::Proxies(proxies), ledger: None })
+        Ok(Self { nodes, disks: Vec::new(), network: JepsenNetworkBackend::Proxies(proxies), ledger: None })
     }
 
     /// Gives each node a wall clock of its own, from its next start on.
@@ -211,7 +212,7 @@ impl TestEnvironment {
 
     /// Records a node's machine: proxies identify senders by node id.
     pub(crate) fn set_node_machine(&self, node: u32, machine: u32) {
-        if let NetworkBackend::Proxies(proxies) = &self.network {
+        if let JepsenNetworkBackend::Proxies(proxies) = &self.network {
             proxies.set_node_machine(node, machine);
         }
     }
@@ -219,8 +220,8 @@ impl TestEnvironment {
     pub(crate) async fn cut_links(&self, links: &[DirectedLink]) -> Result<(), TestEnvironmentError> {
         for &link in links {
             match &self.network {
-                NetworkBackend::Bridge(bridge) => bridge.cut_link(link).await?,
-                NetworkBackend::Proxies(proxies) => proxies.cut_link(link),
+                JepsenNetworkBackend::Bridge(bridge) => bridge.cut_link(link).await?,
+                JepsenNetworkBackend::Proxies(proxies) => proxies.cut_link(link),
             }
         }
         Ok(())
@@ -231,8 +232,8 @@ impl TestEnvironment {
         let mut lost = 0;
         for &link in links {
             match &self.network {
-                NetworkBackend::Bridge(bridge) => lost += bridge.restore_link(link).await?,
-                NetworkBackend::Proxies(proxies) => proxies.restore_link(link),
+                JepsenNetworkBackend::Bridge(bridge) => lost += bridge.restore_link(link).await?,
+                JepsenNetworkBackend::Proxies(proxies) => proxies.restore_link(link),
             }
         }
         Ok(lost)
@@ -241,15 +242,15 @@ impl TestEnvironment {
     /// Returns how many bytes a partition has held back, for proxy networks.
     pub(crate) fn held_back_bytes(&self) -> Option<u64> {
         match &self.network {
-            NetworkBackend::Bridge(_) => None,
-            NetworkBackend::Proxies(proxies) => Some(proxies.held_back_bytes()),
+            JepsenNetworkBackend::Bridge(_) => None,
+            JepsenNetworkBackend::Proxies(proxies) => Some(proxies.held_back_bytes()),
         }
     }
 
     /// Records a helper process in the ledger, so it cannot outlive the run.
     pub(crate) fn register_helper_process(&mut self, process: ProcessIdentity) -> Result<(), TestEnvironmentError> {
         let Some(ledger) = &mut self.ledger else { return Ok(()) };
-        let noted = ledger.record(&HostChange::Process(process));
+        let noted = ledger.record(&HostResourceToCleanUp::Process(process));
         noted.map_err(|error| env_error("the ledger cannot be written", error))
     }
 
@@ -294,7 +295,7 @@ impl Drop for TestEnvironment {
     }
 }
 
-impl EnvironmentSpec {
+impl JepsenEnvironmentSpec {
     fn redis_ports_for(&self, http: SocketAddr) -> Option<RedisPorts> {
         let at = |distance| SocketAddr::new(http.ip(), http.port() + distance);
         let ports = RedisPorts { any: at(REDIS_PORT_OFFSET), cluster: at(REDIS_CLUSTER_PORT_OFFSET) };

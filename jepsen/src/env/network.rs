@@ -13,7 +13,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::env::system::{CleanupLedger, HostChange, IP, LEDGER_DIR, SystemToolError, TC, lock_host, run_blocking};
+use crate::env::system::{
+    CleanupLedger, HostProgramError, HostResourceToCleanUp, IP, LEDGER_DIR, TC, lock_host, run_blocking,
+};
 use crate::env::{DirectedLink, TestEnvironmentError, env_error};
 
 /// The benchmarking address range (RFC 2544), which no real network uses.
@@ -34,13 +36,13 @@ const BRIDGE_HOST_OCTET: u8 = 254;
 ///
 /// The network of a run.
 #[derive(Debug)]
-pub(super) struct NamespaceBridge {
+pub(super) struct NetnsBridge {
     /// What the names of all links and namespaces begin with.
     name: String,
     network: u8,
 }
 
-impl NamespaceBridge {
+impl NetnsBridge {
     /// Makes the network for this many nodes. `name` has at most 11 characters.
     pub(super) async fn create(
         name: &str,
@@ -53,13 +55,13 @@ impl NamespaceBridge {
         let network = find_free_subnet().await?;
         let bridge = Self { name: name.to_owned(), network };
         let (trunk, sink) = (bridge.bridge_device_name(), bridge.sink_device_name());
-        record_host_change(ledger, &HostChange::Link(trunk.clone()))?;
+        record_host_change(ledger, &HostResourceToCleanUp::Link(trunk.clone()))?;
         IP.run(&["link", "add", &trunk, "type", "bridge"]).await?;
         let address = format!("{}/24", bridge.host_address(BRIDGE_HOST_OCTET));
         IP.run(&["address", "add", &address, "dev", &trunk]).await?;
         drop(turn);
         IP.run(&["link", "set", &trunk, "up"]).await?;
-        record_host_change(ledger, &HostChange::Link(sink.clone()))?;
+        record_host_change(ledger, &HostResourceToCleanUp::Link(sink.clone()))?;
         let far = format!("{name}x");
         IP.run(&["link", "add", &sink, "type", "veth", "peer", "name", &far]).await?;
         IP.run(&["link", "set", &sink, "up"]).await?;
@@ -73,9 +75,9 @@ impl NamespaceBridge {
     /// Makes the namespace of a node, and its link to the bridge.
     async fn add_node(&self, node: u32, ledger: &mut CleanupLedger) -> Result<(), TestEnvironmentError> {
         let (space, port) = (self.namespace_name(node), self.port_device_name(node));
-        record_host_change(ledger, &HostChange::Namespace(space.clone()))?;
+        record_host_change(ledger, &HostResourceToCleanUp::Namespace(space.clone()))?;
         IP.run(&["netns", "add", &space]).await?;
-        record_host_change(ledger, &HostChange::Link(port.clone()))?;
+        record_host_change(ledger, &HostResourceToCleanUp::Link(port.clone()))?;
         let pair = ["link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &space];
         IP.run(&pair).await?;
         IP.run(&["link", "set", &port, "master", &self.bridge_device_name(), "up"]).await?;
@@ -96,7 +98,7 @@ impl NamespaceBridge {
     }
 
     /// Drops everything that one node sends to another.
-    pub(super) async fn cut_link(&self, link: DirectedLink) -> Result<(), SystemToolError> {
+    pub(super) async fn cut_link(&self, link: DirectedLink) -> Result<(), HostProgramError> {
         let (port, priority) = (self.port_device_name(link.from), link.to.to_string());
         let address = format!("{}/32", self.node_address(link.to));
         let rule = ["filter", "add", "dev", &port, "ingress", "protocol", "ip", "prio", &priority];
@@ -107,7 +109,7 @@ impl NamespaceBridge {
     }
 
     /// Returns how many packets were dropped.
-    pub(super) async fn restore_link(&self, link: DirectedLink) -> Result<u64, SystemToolError> {
+    pub(super) async fn restore_link(&self, link: DirectedLink) -> Result<u64, HostProgramError> {
         let (port, priority) = (self.port_device_name(link.from), link.to.to_string());
         let rule = ["dev", &port, "ingress", "prio", &priority];
         let shown = TC.run(&[&["-s", "-j", "filter", "show"], &rule[..]].concat()).await?;
@@ -148,7 +150,7 @@ fn parse_packet_count(shown: &str) -> u64 {
     actions.filter_map(|action| action["stats"]["packets"].as_u64()).sum()
 }
 
-fn record_host_change(ledger: &mut CleanupLedger, made: &HostChange) -> Result<(), TestEnvironmentError> {
+fn record_host_change(ledger: &mut CleanupLedger, made: &HostResourceToCleanUp) -> Result<(), TestEnvironmentError> {
     ledger.record(made).map_err(|error| env_error("the ledger cannot be written", error))
 }
 
@@ -196,12 +198,12 @@ struct ProxyDirection {
 ///
 /// The proxies of all nodes. They end when dropped.
 #[derive(Debug)]
-pub(super) struct ProxyNetwork {
+pub(super) struct PartitionProxyNetwork {
     network: Arc<ProxyPartitionState>,
     tasks: JoinSet<()>,
 }
 
-impl Default for ProxyNetwork {
+impl Default for PartitionProxyNetwork {
     fn default() -> Self {
         let (held_bytes, machines) = (AtomicU64::new(0), Mutex::default());
         let network = ProxyPartitionState { cut_links: watch::Sender::default(), held_bytes, machines };
@@ -209,7 +211,7 @@ impl Default for ProxyNetwork {
     }
 }
 
-impl ProxyNetwork {
+impl PartitionProxyNetwork {
     /// Puts a proxy, which listens already, in front of the peer port of a node.
     pub(super) fn add_proxy(&mut self, listener: TcpListener, node: u32, peer: SocketAddr) {
         let network = Arc::clone(&self.network);
@@ -330,7 +332,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn packets_of_all_rules_are_counted() {
+    fn packet_counts_of_all_tc_rules_are_parsed_and_summed() {
         let shown = r#"[{"kind":"u32"},{"options":{"actions":[{"stats":{"packets":3}}]}},
         {"options":{"actions":[{"stats":{"packets":4}}]}}]"#;
         assert_eq!(parse_packet_count(shown), 7);
@@ -356,11 +358,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn cut_link_holds_one_direction_until_restored() {
+    async fn cut_proxy_link_holds_one_directions_bytes_until_restored() {
         let target = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("it listens");
-        let mut proxies = ProxyNetwork::default();
+        let mut proxies = PartitionProxyNetwork::default();
         proxies.add_proxy(listener, 1, target.local_addr().expect("it listens"));
         let mut near = TcpStream::connect(address).await.expect("it listens");
         near.write_all(&handshake_head(2, 1)).await.expect("it is read");

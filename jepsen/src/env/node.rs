@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn removed_node_is_distinguished_from_a_failed_one() {
+    fn jepsen_tells_a_removed_nodes_exit_from_a_crash() {
         let left = "INFO stopped: n4 was removed from the cluster; x";
         assert!(log_shows_removal(&format!("INFO it starts\n{left}\n")));
         // Of another node.

@@ -15,53 +15,53 @@ use crate::env::{TestEnvironmentError, env_error};
 use crate::history::Stopwatch;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SystemTool {
+pub(crate) struct RequiredHostProgram {
     pub(crate) name: &'static str,
     pub(crate) package: &'static str,
 }
 
 /// Links, addresses and namespaces.
-pub(crate) const IP: SystemTool = SystemTool { name: "ip", package: "iproute2" };
+pub(crate) const IP: RequiredHostProgram = RequiredHostProgram { name: "ip", package: "iproute2" };
 /// Rules for packets.
-pub(crate) const TC: SystemTool = SystemTool { name: "tc", package: "iproute2" };
+pub(crate) const TC: RequiredHostProgram = RequiredHostProgram { name: "tc", package: "iproute2" };
 /// Starts a program in a namespace.
-pub(crate) const NSENTER: SystemTool = SystemTool { name: "nsenter", package: "util-linux" };
+pub(crate) const NSENTER: RequiredHostProgram = RequiredHostProgram { name: "nsenter", package: "util-linux" };
 /// Makes a file system.
-pub(crate) const MKFS: SystemTool = SystemTool { name: "mkfs.ext4", package: "e2fsprogs" };
+pub(crate) const MKFS: RequiredHostProgram = RequiredHostProgram { name: "mkfs.ext4", package: "e2fsprogs" };
 /// Mounts it, through a loop device that goes with the mount.
-pub(crate) const MOUNT: SystemTool = SystemTool { name: "mount", package: "mount" };
-pub(crate) const UMOUNT: SystemTool = SystemTool { name: "umount", package: "mount" };
+pub(crate) const MOUNT: RequiredHostProgram = RequiredHostProgram { name: "mount", package: "mount" };
+pub(crate) const UMOUNT: RequiredHostProgram = RequiredHostProgram { name: "umount", package: "mount" };
 /// Lists and frees loop devices.
-pub(crate) const LOSETUP: SystemTool = SystemTool { name: "losetup", package: "mount" };
+pub(crate) const LOSETUP: RequiredHostProgram = RequiredHostProgram { name: "losetup", package: "mount" };
 /// Keeps a file system from writing.
-pub(crate) const FSFREEZE: SystemTool = SystemTool { name: "fsfreeze", package: "util-linux" };
+pub(crate) const FSFREEZE: RequiredHostProgram = RequiredHostProgram { name: "fsfreeze", package: "util-linux" };
 /// Lets system calls fail.
-pub(crate) const STRACE: SystemTool = SystemTool { name: "strace", package: "strace" };
+pub(crate) const STRACE: RequiredHostProgram = RequiredHostProgram { name: "strace", package: "strace" };
 
 /// Where tools for administrators are, also where `PATH` does not say so.
 const SBIN_DIRS: [&str; 4] = ["/usr/sbin", "/sbin", "/usr/bin", "/bin"];
 
 #[derive(Debug, thiserror::Error)]
-pub enum SystemToolError {
+pub enum HostProgramError {
     #[error("{name} is not installed: apt-get install {package}")]
     Missing { name: &'static str, package: &'static str },
     #[error("`{line}` failed: {why}")]
     Failed { line: String, why: String },
 }
 
-impl SystemTool {
-    pub(crate) fn find_path(&self) -> Result<PathBuf, SystemToolError> {
+impl RequiredHostProgram {
+    pub(crate) fn find_path(&self) -> Result<PathBuf, HostProgramError> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let folders = std::env::split_paths(&path).chain(SBIN_DIRS.map(PathBuf::from));
         let mut files = folders.map(|folder| folder.join(self.name));
-        let missing = SystemToolError::Missing { name: self.name, package: self.package };
+        let missing = HostProgramError::Missing { name: self.name, package: self.package };
         files.find(|file| file.is_file()).ok_or(missing)
     }
 
     /// Returns its output.
-    pub(crate) fn run_sync(&self, arguments: &[&str]) -> Result<String, SystemToolError> {
+    pub(crate) fn run_sync(&self, arguments: &[&str]) -> Result<String, HostProgramError> {
         let line = format!("{} {}", self.name, arguments.join(" "));
-        let failed = |why: String| SystemToolError::Failed { line: line.clone(), why };
+        let failed = |why: String| HostProgramError::Failed { line: line.clone(), why };
         let ended = Command::new(self.find_path()?).args(arguments).stdin(Stdio::null()).output();
         let ended = ended.map_err(|error| failed(error.to_string()))?;
         if ended.status.success() {
@@ -72,7 +72,7 @@ impl SystemTool {
     }
 
     /// Runs it to its end while other tasks go on.
-    pub(crate) async fn run(self, arguments: &[&str]) -> Result<String, SystemToolError> {
+    pub(crate) async fn run(self, arguments: &[&str]) -> Result<String, HostProgramError> {
         let arguments: Vec<_> = arguments.iter().map(|&one| one.to_owned()).collect();
         run_blocking(move || self.run_sync(&arguments.iter().map(String::as_str).collect::<Vec<_>>())).await
     }
@@ -135,7 +135,7 @@ const LOCK_FILE: &str = "lock";
 /// Something outside of the run's folder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum HostChange {
+pub(crate) enum HostResourceToCleanUp {
     /// Whose ledger this is. The first line.
     Owner(ProcessIdentity),
     Process(ProcessIdentity),
@@ -170,12 +170,12 @@ impl CleanupLedger {
         let path = folder.join(format!("{run}.jsonl"));
         let file = File::options().create_new(true).append(true).open(&path)?;
         let mut ledger = Self { path, file };
-        ledger.record(&HostChange::Owner(ProcessIdentity::current()))?;
+        ledger.record(&HostResourceToCleanUp::Owner(ProcessIdentity::current()))?;
         Ok(ledger)
     }
 
     /// Call it before making the change.
-    pub(crate) fn record(&mut self, made: &HostChange) -> io::Result<()> {
+    pub(crate) fn record(&mut self, made: &HostResourceToCleanUp) -> io::Result<()> {
         let mut line = serde_json::to_vec(made).expect("it becomes JSON");
         line.push(b'\n');
         self.file.write_all(&line)?;
@@ -210,7 +210,7 @@ pub(crate) fn undo_dead_runs(folder: &Path) -> (Vec<String>, Vec<String>) {
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         let path = entry.path();
         let abandoned = match read_ledger(&path).first() {
-            Some(HostChange::Owner(owner)) => !owner.is_alive(),
+            Some(HostResourceToCleanUp::Owner(owner)) => !owner.is_alive(),
             // Empty: its owner may be about to write the first line.
             _ => false,
         };
@@ -223,7 +223,7 @@ pub(crate) fn undo_dead_runs(folder: &Path) -> (Vec<String>, Vec<String>) {
 }
 
 /// Reads a ledger. Its last line may be torn: then what it names was not made yet.
-fn read_ledger(path: &Path) -> Vec<HostChange> {
+fn read_ledger(path: &Path) -> Vec<HostResourceToCleanUp> {
     let text = fs::read_to_string(path).unwrap_or_default();
     text.lines().map_while(|line| serde_json::from_str(line).ok()).collect()
 }
@@ -235,8 +235,8 @@ fn sleep_poll_interval() {
 
 fn undo_ledger_file(path: &Path) -> Vec<String> {
     let made = read_ledger(path);
-    made.iter().rev().for_each(HostChange::undo);
-    let left = || made.iter().rev().filter_map(HostChange::leftover).collect::<Vec<_>>();
+    made.iter().rev().for_each(HostResourceToCleanUp::undo);
+    let left = || made.iter().rev().filter_map(HostResourceToCleanUp::leftover).collect::<Vec<_>>();
     let (watch, mut left_now) = (Stopwatch::start(), left());
     while !left_now.is_empty() && watch.elapsed() < CLEANUP_TIMEOUT {
         sleep_poll_interval();
@@ -252,7 +252,7 @@ fn undo_ledger_file(path: &Path) -> Vec<String> {
     left
 }
 
-impl HostChange {
+impl HostResourceToCleanUp {
     /// What fails here is seen by [`Self::leftover`].
     fn undo(&self) {
         match self {
@@ -336,11 +336,11 @@ mod tests {
     }
 
     #[test]
-    fn ledger_is_undone_and_deleted() {
+    fn cleanup_ledger_undoes_host_changes_and_deletes_its_file() {
         let folder = temp_folder("ledger-undo");
         let mut ledger = CleanupLedger::create(&folder, "r").expect("a ledger");
         let (mut child, process) = spawn_idle_process();
-        ledger.record(&HostChange::Process(process)).expect("a line");
+        ledger.record(&HostResourceToCleanUp::Process(process)).expect("a line");
         // `wait` closes the child's input first, which would make this one exit by itself.
         let input = child.stdin.take();
         let waiter = std::thread::spawn(move || child.wait().expect("it is a child of ours"));
@@ -353,12 +353,12 @@ mod tests {
     }
 
     #[test]
-    fn cleanup_skips_live_runs_and_undoes_dead_ones() {
+    fn jepsen_cleanup_skips_live_runs_and_undoes_dead_ones() {
         let folder = temp_folder("ledger-heal");
         let alive = CleanupLedger::create(&folder, "alive").expect("a ledger");
         let (mut child, process) = spawn_idle_process();
         let died = ProcessIdentity { started: process.started + 1, ..process };
-        let lines = [HostChange::Owner(died), HostChange::Process(died)]
+        let lines = [HostResourceToCleanUp::Owner(died), HostResourceToCleanUp::Process(died)]
             .map(|made| serde_json::to_string(&made).expect("JSON") + "\n")
             .concat();
         fs::write(folder.join("died.jsonl"), lines + "{\"name").expect("a file");
@@ -372,14 +372,14 @@ mod tests {
     }
 
     #[test]
-    fn leftovers_are_reported() {
+    fn jepsen_reports_leftover_processes_and_network_links() {
         let (mut child, process) = spawn_idle_process();
-        let made = HostChange::Process(process);
+        let made = HostResourceToCleanUp::Process(process);
         assert!(made.leftover().is_some());
         made.undo();
         child.wait().expect("it is a child of ours");
         assert_eq!(made.leftover(), None);
-        assert!(HostChange::Link("lo".to_owned()).leftover().is_some_and(|text| text.contains("lo")));
+        assert!(HostResourceToCleanUp::Link("lo".to_owned()).leftover().is_some_and(|text| text.contains("lo")));
     }
 
     #[test]

@@ -22,10 +22,11 @@ use serde::{Deserialize, Serialize};
 mod operations;
 mod recorder;
 
-pub use operations::{ClientOperation, EventPairer, OperationHistory};
 pub(crate) use operations::{
-    EventTime, FaultInterval, KeyId, OperationOutcome, ReadHistoryError, collect_faults, read_history_file,
+    FaultInterval, HistoryIndexAndTime, HistoryKeyId, JepsenOpOutcome, ReadHistoryError, collect_faults,
+    read_history_file,
 };
+pub use operations::{InvokeCompletionPairer, JepsenClientOperation, OperationHistory};
 pub(crate) use recorder::{Completion, HistoryRecorder, Invocation, PendingInvocation, Stopwatch};
 
 /// One line of a history.
@@ -43,14 +44,14 @@ pub struct HistoryEvent {
     pub kind: HistoryEventType,
     /// What is done.
     #[serde(rename = "f")]
-    pub function: OperationFunction,
+    pub function: JepsenOpFunction,
     /// The key it is done to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// On an `invoke` what is asked for, on an `ok` what was answered. On a `fail` of a condition that did not
     /// hold: what the key is instead.
     #[serde(flatten)]
-    pub answer: EventPayload,
+    pub answer: HistoryEventPayload,
     /// Why it is a `fail` or an `info`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
@@ -66,7 +67,7 @@ pub struct HistoryEvent {
 /// The arguments of a request, or the result and metadata of a response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct EventPayload {
+pub struct HistoryEventPayload {
     /// What was read, or what is written.
     pub value: HistoryValue,
     /// What a read asks for, or what its answer promises.
@@ -99,7 +100,7 @@ pub struct EventPayload {
     pub staleness_ms: Option<u64>,
     /// Of a page of a list: what else it says.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub page: Option<ListPageInfo>,
+    pub page: Option<HistoryKeyPageInfo>,
     /// Accounts of a bank: on the `invoke` of a transfer what is to be in them, on an answer what was read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub accounts: Vec<BankAccount>,
@@ -107,7 +108,7 @@ pub struct EventPayload {
 
 /// What a page of a list says beside its keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ListPageInfo {
+pub struct HistoryKeyPageInfo {
     /// Whether there is another after it.
     pub(crate) more: bool,
     /// The shards that it comes from, each with its count of mutations as of the page.
@@ -146,13 +147,13 @@ pub enum HistoryProcess {
     /// `info`.
     Client(u64),
     /// The harness itself.
-    Harness(HarnessComponent),
+    Harness(NemesisOrObserver),
 }
 
 /// A part of the harness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum HarnessComponent {
+pub enum NemesisOrObserver {
     /// The fault injector.
     Nemesis,
     /// The poller of replica state.
@@ -176,7 +177,7 @@ pub enum HistoryEventType {
 /// What is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum OperationFunction {
+pub enum JepsenOpFunction {
     /// Reads a key; the value is null if there is no such key.
     Read,
     /// Stores a value.
@@ -210,7 +211,7 @@ pub enum OperationFunction {
     Enqueue,
     /// Pops the first item of a queue; the value is null if it is empty.
     Dequeue,
-    /// Injects a fault, until [`OperationFunction::Heal`].
+    /// Injects a fault, until [`JepsenOpFunction::Heal`].
     Fault,
     /// Repairs what was broken.
     Heal,
@@ -220,7 +221,7 @@ pub enum OperationFunction {
     End,
 }
 
-impl OperationFunction {
+impl JepsenOpFunction {
     /// Returns whether its value is a result rather than an argument.
     pub fn is_read(self) -> bool {
         matches!(
@@ -256,7 +257,7 @@ impl OperationFunction {
 
 /// What is written or was read. Values are unique in a run, so that each says which write it is of.
 ///
-/// A pair and a list of two look alike in JSON: a value is a list unless it holds a null, and [`EventPairer`] knows
+/// A pair and a list of two look alike in JSON: a value is a list unless it holds a null, and [`InvokeCompletionPairer`] knows
 /// by the function what is meant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
@@ -364,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn value_is_interpreted_by_its_function() {
+    fn history_event_value_is_parsed_according_to_its_f_field() {
         let cases = [
             (r#""f":"read","value":null"#, HistoryValue::Null),
             (r#""f":"read","value":7"#, HistoryValue::One(7)),
@@ -392,9 +393,9 @@ mod tests {
     }
 
     #[test]
-    fn process_names_and_terms_round_trip() {
+    fn history_process_names_and_terms_round_trip() {
         let line = r#"{"index":4,"time":1,"process":"nemesis","type":"info","f":"fault","value":null,"fault":{"name":"kill"}}"#;
-        assert_eq!(parse_event(line).process, HistoryProcess::Harness(HarnessComponent::Nemesis));
+        assert_eq!(parse_event(line).process, HistoryProcess::Harness(NemesisOrObserver::Nemesis));
         assert_eq!(serde_json::to_string(&parse_event(line)).expect("it is plain data"), line);
         let line = line.replace("nemesis", "somebody");
         assert!(serde_json::from_str::<HistoryEvent>(&line).is_err());
@@ -411,28 +412,29 @@ mod tests {
         let path = directory.path().join("history.jsonl");
         let recorder = HistoryRecorder::create(&path).expect("a new file");
         let call = |process, function, value| {
-            let request = EventPayload { value, node: Some(1), ..EventPayload::default() };
+            let request = HistoryEventPayload { value, node: Some(1), ..HistoryEventPayload::default() };
             Invocation { process, function, key: Some("k".to_owned()), request }
         };
-        let write = recorder.invoke(call(1, OperationFunction::Write, HistoryValue::One(7)));
-        let cas = recorder.invoke(call(2, OperationFunction::Cas, HistoryValue::Pair(Some(7), 8)));
+        let write = recorder.invoke(call(1, JepsenOpFunction::Write, HistoryValue::One(7)));
+        let cas = recorder.invoke(call(2, JepsenOpFunction::Cas, HistoryValue::Pair(Some(7), 8)));
         recorder.record_nemesis_event(
             HistoryEventType::Info,
-            OperationFunction::Fault,
+            JepsenOpFunction::Fault,
             serde_json::json!({"name": "kill"}),
         );
-        let response = EventPayload {
+        let response = HistoryEventPayload {
             value: HistoryValue::One(7),
             revision: Some(3),
             term: Some(ObservedTerm { number: 5, node: 2 }),
-            ..EventPayload::default()
+            ..HistoryEventPayload::default()
         };
         recorder.complete(write, Completion::Ok(response.clone()));
         recorder.complete(cas, Completion::Info("timeout".to_owned()));
-        let _open = recorder.invoke(call(3, OperationFunction::Read, HistoryValue::Null));
-        let mut swap = call(4, OperationFunction::Cas, HistoryValue::Pair(Some(7), 9));
+        let _open = recorder.invoke(call(3, JepsenOpFunction::Read, HistoryValue::Null));
+        let mut swap = call(4, JepsenOpFunction::Cas, HistoryValue::Pair(Some(7), 9));
         swap.request.revision = Some(3);
-        let now = EventPayload { revision: Some(4), applied: Some(5), value: HistoryValue::Null, ..response.clone() };
+        let now =
+            HistoryEventPayload { revision: Some(4), applied: Some(5), value: HistoryValue::Null, ..response.clone() };
         recorder.complete(recorder.invoke(swap), Completion::Refused("412".to_owned(), now));
         recorder.record_replica_hashes(2, vec![ReplicaHashReport { node: 3, as_of: None, hash: None }]);
         assert_eq!(recorder.finish().expect("it was written"), 9);
@@ -453,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_clients_produce_one_event_order() {
+    fn history_recorder_puts_concurrent_clients_events_in_one_order() {
         let directory = temp_dir();
         let path = directory.path().join("history.jsonl");
         let recorder = HistoryRecorder::create(&path).expect("a new file");
@@ -462,11 +464,12 @@ mod tests {
                 let recorder = &recorder;
                 scope.spawn(move || {
                     for value in 0..500 {
-                        let request = EventPayload { value: HistoryValue::One(value), ..EventPayload::default() };
-                        let function = OperationFunction::Write;
+                        let request =
+                            HistoryEventPayload { value: HistoryValue::One(value), ..HistoryEventPayload::default() };
+                        let function = JepsenOpFunction::Write;
                         let call = Invocation { process, function, key: None, request };
                         let begun = recorder.invoke(call);
-                        recorder.complete(begun, Completion::Ok(EventPayload::default()));
+                        recorder.complete(begun, Completion::Ok(HistoryEventPayload::default()));
                     }
                 });
             }
@@ -477,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn unfinished_last_line_is_dropped_and_reported() {
+    fn history_reader_drops_and_reports_an_unfinished_last_line() {
         let directory = temp_dir();
         let whole = event_line(0, 1, INVOKE);
         let history =

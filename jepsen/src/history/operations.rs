@@ -8,15 +8,15 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::{
-    BankAccount, EventPayload, HarnessComponent, HistoryEvent, HistoryEventType, HistoryProcess, HistoryValue,
-    OperationFunction, ReadMode,
+    BankAccount, HistoryEvent, HistoryEventPayload, HistoryEventType, HistoryProcess, HistoryValue, JepsenOpFunction,
+    NemesisOrObserver, ReadMode,
 };
 
 /// A whole history, as operations in the order of their invocations.
 #[derive(Clone, Debug, Default)]
 pub struct OperationHistory {
-    pub operations: Vec<ClientOperation>,
-    /// The names of the keys, indexed by [`KeyId`].
+    pub operations: Vec<JepsenClientOperation>,
+    /// The names of the keys, indexed by [`HistoryKeyId`].
     pub(crate) keys: Vec<String>,
     /// What the nemesis did, event by event.
     pub(crate) faults: Vec<HistoryEvent>,
@@ -31,13 +31,13 @@ pub struct OperationHistory {
 
 /// An index into [`OperationHistory::keys`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct KeyId(pub(crate) u32);
+pub(crate) struct HistoryKeyId(pub(crate) u32);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClientOperation {
+pub struct JepsenClientOperation {
     pub(crate) process: u64,
-    pub(crate) function: OperationFunction,
-    pub(crate) key: Option<KeyId>,
+    pub(crate) function: JepsenOpFunction,
+    pub(crate) key: Option<HistoryKeyId>,
     /// The value to write.
     pub(crate) value: HistoryValue,
     /// The requested consistency, if it is a read.
@@ -49,12 +49,12 @@ pub struct ClientOperation {
     pub(crate) expected_version: Option<u64>,
     /// The account values to write.
     pub(crate) accounts: Vec<BankAccount>,
-    pub(crate) call: EventTime,
-    pub(crate) outcome: OperationOutcome,
+    pub(crate) call: HistoryIndexAndTime,
+    pub(crate) outcome: JepsenOpOutcome,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct EventTime {
+pub(crate) struct HistoryIndexAndTime {
     /// The index. It is unique, so it orders events with equal times.
     pub(crate) index: u64,
     /// Nanoseconds since the run began.
@@ -62,17 +62,17 @@ pub(crate) struct EventTime {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum OperationOutcome {
+pub(crate) enum JepsenOpOutcome {
     /// It was done, before this moment.
-    Ok(EventTime, Box<EventPayload>),
+    Ok(HistoryIndexAndTime, Box<HistoryEventPayload>),
     /// It was not applied and never will be. A failed condition holds the key's actual state, which counts as a read.
-    Fail(EventTime, Box<str>, Option<Box<EventPayload>>),
+    Fail(HistoryIndexAndTime, Box<str>, Option<Box<HistoryEventPayload>>),
     /// It may have been done, or may be at any time since it was invoked: its client stopped
     /// waiting then, or the history ends before it did.
-    Open(Option<EventTime>, Box<str>),
+    Open(Option<HistoryIndexAndTime>, Box<str>),
 }
 
-impl OperationOutcome {
+impl JepsenOpOutcome {
     /// Returns the type of its completion in a history: `ok`, `fail` or `info`.
     pub(crate) fn completion_type(&self) -> &'static str {
         match self {
@@ -83,52 +83,52 @@ impl OperationOutcome {
     }
 }
 
-impl ClientOperation {
+impl JepsenClientOperation {
     /// `None` unless it succeeded.
-    pub(crate) fn ok_payload(&self) -> Option<&EventPayload> {
+    pub(crate) fn ok_payload(&self) -> Option<&HistoryEventPayload> {
         match &self.outcome {
-            OperationOutcome::Ok(_, response) => Some(response),
-            OperationOutcome::Fail(..) | OperationOutcome::Open(..) => None,
+            JepsenOpOutcome::Ok(_, response) => Some(response),
+            JepsenOpOutcome::Fail(..) | JepsenOpOutcome::Open(..) => None,
         }
     }
 
     /// The response and its time, for a success or a failed condition.
-    pub(crate) fn response(&self) -> Option<(EventTime, &EventPayload)> {
+    pub(crate) fn response(&self) -> Option<(HistoryIndexAndTime, &HistoryEventPayload)> {
         match &self.outcome {
-            OperationOutcome::Ok(moment, answer) | OperationOutcome::Fail(moment, _, Some(answer)) => {
+            JepsenOpOutcome::Ok(moment, answer) | JepsenOpOutcome::Fail(moment, _, Some(answer)) => {
                 Some((*moment, answer))
             }
-            OperationOutcome::Fail(_, _, None) | OperationOutcome::Open(..) => None,
+            JepsenOpOutcome::Fail(_, _, None) | JepsenOpOutcome::Open(..) => None,
         }
     }
 
     /// The index by which it took effect, if it did: `u64::MAX` if it is open.
     pub(crate) fn end_index(&self) -> u64 {
         match &self.outcome {
-            OperationOutcome::Ok(moment, _) | OperationOutcome::Fail(moment, ..) => moment.index,
-            OperationOutcome::Open(..) => u64::MAX,
+            JepsenOpOutcome::Ok(moment, _) | JepsenOpOutcome::Fail(moment, ..) => moment.index,
+            JepsenOpOutcome::Open(..) => u64::MAX,
         }
     }
 
     /// When its client stopped waiting.
-    pub(crate) fn end_time(&self) -> Option<EventTime> {
+    pub(crate) fn end_time(&self) -> Option<HistoryIndexAndTime> {
         match &self.outcome {
-            OperationOutcome::Ok(moment, _) | OperationOutcome::Fail(moment, ..) => Some(*moment),
-            OperationOutcome::Open(moment, _) => *moment,
+            JepsenOpOutcome::Ok(moment, _) | JepsenOpOutcome::Fail(moment, ..) => Some(*moment),
+            JepsenOpOutcome::Open(moment, _) => *moment,
         }
     }
 
     /// Why it failed, or why its outcome is unknown.
     pub(crate) fn error(&self) -> Option<&str> {
         match &self.outcome {
-            OperationOutcome::Ok(..) => None,
-            OperationOutcome::Fail(_, error, _) | OperationOutcome::Open(_, error) => Some(error),
+            JepsenOpOutcome::Ok(..) => None,
+            JepsenOpOutcome::Fail(_, error, _) | JepsenOpOutcome::Open(_, error) => Some(error),
         }
     }
 }
 
 impl OperationHistory {
-    pub(crate) fn key_name(&self, KeyId(id): KeyId) -> &str {
+    pub(crate) fn key_name(&self, HistoryKeyId(id): HistoryKeyId) -> &str {
         &self.keys[id as usize]
     }
 }
@@ -157,9 +157,9 @@ pub enum EventPairingError {
 }
 
 #[derive(Debug, Default)]
-pub struct EventPairer {
+pub struct InvokeCompletionPairer {
     history: OperationHistory,
-    ids: BTreeMap<String, KeyId>,
+    ids: BTreeMap<String, HistoryKeyId>,
     clients: BTreeMap<u64, HistoryClientState>,
 }
 
@@ -172,7 +172,7 @@ enum HistoryClientState {
     Crashed,
 }
 
-impl EventPairer {
+impl InvokeCompletionPairer {
     pub fn add_event(&mut self, mut event: HistoryEvent) -> Result<(), EventPairingError> {
         let (expected, before_ns) = (self.history.event_count, self.history.last_ns);
         if event.index != expected {
@@ -184,11 +184,11 @@ impl EventPairer {
         event.answer.value = value_for_function(event.function, event.answer.value)?;
         self.history.event_count += 1;
         self.history.last_ns = event.time_ns;
-        self.history.has_end_marker = event.function == OperationFunction::End;
+        self.history.has_end_marker = event.function == JepsenOpFunction::End;
         match (event.process, event.kind) {
             _ if self.history.has_end_marker => {}
-            (HistoryProcess::Harness(HarnessComponent::Nemesis), _) => self.history.faults.push(event),
-            (HistoryProcess::Harness(HarnessComponent::Observer), _) => self.history.comparisons.push(event),
+            (HistoryProcess::Harness(NemesisOrObserver::Nemesis), _) => self.history.faults.push(event),
+            (HistoryProcess::Harness(NemesisOrObserver::Observer), _) => self.history.comparisons.push(event),
             (HistoryProcess::Client(process), HistoryEventType::Invoke) => self.invoke(process, event)?,
             (
                 HistoryProcess::Client(process),
@@ -223,8 +223,8 @@ impl EventPairer {
             },
         }
         let key = event.key.map(|name| self.intern_key(name)).transpose()?;
-        let EventPayload { value, mode, ttl_ms, node, revision, accounts, .. } = event.answer;
-        self.history.operations.push(ClientOperation {
+        let HistoryEventPayload { value, mode, ttl_ms, node, revision, accounts, .. } = event.answer;
+        self.history.operations.push(JepsenClientOperation {
             process,
             function: event.function,
             key,
@@ -234,8 +234,8 @@ impl EventPairer {
             node,
             expected_version: revision,
             accounts,
-            call: EventTime { index: event.index, time_ns: event.time_ns },
-            outcome: OperationOutcome::Open(None, "no end was noted".into()),
+            call: HistoryIndexAndTime { index: event.index, time_ns: event.time_ns },
+            outcome: JepsenOpOutcome::Open(None, "no end was noted".into()),
         });
         Ok(())
     }
@@ -247,44 +247,44 @@ impl EventPairer {
             return Err(EventPairingError::CompletionWithoutInvoke { process });
         };
         let operation = &mut self.history.operations[place];
-        let key = operation.key.map(|KeyId(id)| &self.history.keys[id as usize]);
+        let key = operation.key.map(|HistoryKeyId(id)| &self.history.keys[id as usize]);
         if event.function != operation.function || event.key.as_ref().is_some_and(|k| Some(k) != key) {
             return Err(EventPairingError::Mismatch { process });
         }
         *client =
             if event.kind == HistoryEventType::Info { HistoryClientState::Crashed } else { HistoryClientState::Idle };
-        let moment = EventTime { index: event.index, time_ns: event.time_ns };
+        let moment = HistoryIndexAndTime { index: event.index, time_ns: event.time_ns };
         let error = || event.error.clone().unwrap_or_default().into();
         operation.outcome = match event.kind {
             HistoryEventType::Fail => {
                 let told = event.answer.applied.is_some();
-                OperationOutcome::Fail(moment, error(), told.then(|| Box::new(event.answer)))
+                JepsenOpOutcome::Fail(moment, error(), told.then(|| Box::new(event.answer)))
             }
-            HistoryEventType::Info => OperationOutcome::Open(Some(moment), error()),
-            HistoryEventType::Ok | HistoryEventType::Invoke => OperationOutcome::Ok(moment, Box::new(event.answer)),
+            HistoryEventType::Info => JepsenOpOutcome::Open(Some(moment), error()),
+            HistoryEventType::Ok | HistoryEventType::Invoke => JepsenOpOutcome::Ok(moment, Box::new(event.answer)),
         };
         Ok(())
     }
 
-    fn intern_key(&mut self, name: String) -> Result<KeyId, EventPairingError> {
+    fn intern_key(&mut self, name: String) -> Result<HistoryKeyId, EventPairingError> {
         if let Some(id) = self.ids.get(&name) {
             return Ok(*id);
         }
         let id = u32::try_from(self.history.keys.len()).ok().ok_or(EventPairingError::TooManyKeys)?;
         self.history.keys.push(name.clone());
-        self.ids.insert(name, KeyId(id));
-        Ok(KeyId(id))
+        self.ids.insert(name, HistoryKeyId(id));
+        Ok(HistoryKeyId(id))
     }
 }
 
 /// Returns what a value means to this function.
-fn value_for_function(function: OperationFunction, value: HistoryValue) -> Result<HistoryValue, EventPairingError> {
+fn value_for_function(function: JepsenOpFunction, value: HistoryValue) -> Result<HistoryValue, EventPairingError> {
     match (function, value) {
-        (OperationFunction::Cas, HistoryValue::Many(list)) if list.len() == 2 => {
+        (JepsenOpFunction::Cas, HistoryValue::Many(list)) if list.len() == 2 => {
             Ok(HistoryValue::Pair(Some(list[0]), list[1]))
         }
-        (OperationFunction::Cas, HistoryValue::Many(_) | HistoryValue::One(_)) => Err(EventPairingError::MissingPair),
-        (OperationFunction::Cas, value) => Ok(value),
+        (JepsenOpFunction::Cas, HistoryValue::Many(_) | HistoryValue::One(_)) => Err(EventPairingError::MissingPair),
+        (JepsenOpFunction::Cas, value) => Ok(value),
         (_, HistoryValue::Pair(..)) => Err(EventPairingError::UnexpectedPair),
         (_, value) => Ok(value),
     }
@@ -302,7 +302,7 @@ pub(crate) fn read_history_file(path: &Path) -> Result<OperationHistory, ReadHis
     let io = |source| ReadHistoryError::Io { path: path.to_owned(), source };
     let file = File::open(path).map_err(io)?;
     let mut input = BufReader::with_capacity(1 << 18, file);
-    let mut pairing = EventPairer::default();
+    let mut pairing = InvokeCompletionPairer::default();
     let mut line = Vec::new();
     for number in 1.. {
         line.clear();
@@ -359,7 +359,7 @@ pub(crate) fn collect_faults(history: &OperationHistory) -> Vec<FaultInterval> {
             let same_name = name.is_none_or(|name| fault.name == name);
             fault.until_ns.is_none() && same_name && same_step
         };
-        if event.function == OperationFunction::Heal {
+        if event.function == JepsenOpFunction::Heal {
             for fault in faults.iter_mut().filter(is_it) {
                 merge_fault_event(fault, event);
                 fault.until_ns = Some(event.time_ns);

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::{
-    EventPayload, HarnessComponent, HistoryEvent, HistoryEventType, HistoryProcess, OperationFunction,
+    HistoryEvent, HistoryEventPayload, HistoryEventType, HistoryProcess, JepsenOpFunction, NemesisOrObserver,
     ReplicaHashReport,
 };
 
@@ -22,11 +22,11 @@ use super::{
 #[derive(Debug)]
 pub(crate) struct HistoryRecorder {
     began: Stopwatch,
-    file: Mutex<EventLineWriter<BufWriter<File>>>,
+    file: Mutex<HistoryLineWriter<BufWriter<File>>>,
 }
 
 #[derive(Debug)]
-struct EventLineWriter<W: Write> {
+struct HistoryLineWriter<W: Write> {
     out: W,
     count: u64,
     failed: Option<io::Error>,
@@ -36,18 +36,18 @@ struct EventLineWriter<W: Write> {
 pub(crate) struct Invocation {
     /// Which client: a number that is not used again after an operation that ended in `info`.
     pub(crate) process: u64,
-    pub(crate) function: OperationFunction,
+    pub(crate) function: JepsenOpFunction,
     pub(crate) key: Option<String>,
-    pub(crate) request: EventPayload,
+    pub(crate) request: HistoryEventPayload,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum Completion {
-    Ok(EventPayload),
+    Ok(HistoryEventPayload),
     /// It was certainly not done, and never will be: why.
     Fail(String),
     /// A failed condition: the reason, and the key's actual state.
-    Refused(String, EventPayload),
+    Refused(String, HistoryEventPayload),
     /// It may have been done, or may be yet: why.
     Info(String),
 }
@@ -60,7 +60,7 @@ impl HistoryRecorder {
     /// Begins a history in a new file. Its time begins now.
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
         let out = BufWriter::with_capacity(1 << 16, File::create_new(path)?);
-        let file = Mutex::new(EventLineWriter { out, count: 0, failed: None });
+        let file = Mutex::new(HistoryLineWriter { out, count: 0, failed: None });
         Ok(Self { began: Stopwatch::start(), file })
     }
 
@@ -77,12 +77,14 @@ impl HistoryRecorder {
         let value = call.request.value;
         let (kind, error, answer) = match end {
             Completion::Ok(answer) => (HistoryEventType::Ok, None, answer),
-            Completion::Refused(why, answer) => (HistoryEventType::Fail, Some(why), EventPayload { value, ..answer }),
+            Completion::Refused(why, answer) => {
+                (HistoryEventType::Fail, Some(why), HistoryEventPayload { value, ..answer })
+            }
             Completion::Fail(why) => {
-                (HistoryEventType::Fail, Some(why), EventPayload { value, ..EventPayload::default() })
+                (HistoryEventType::Fail, Some(why), HistoryEventPayload { value, ..HistoryEventPayload::default() })
             }
             Completion::Info(why) => {
-                (HistoryEventType::Info, Some(why), EventPayload { value, ..EventPayload::default() })
+                (HistoryEventType::Info, Some(why), HistoryEventPayload { value, ..HistoryEventPayload::default() })
             }
         };
         let event = blank_event(HistoryProcess::Client(call.process), kind, call.function);
@@ -93,29 +95,29 @@ impl HistoryRecorder {
     pub(crate) fn record_nemesis_event(
         &self,
         kind: HistoryEventType,
-        function: OperationFunction,
+        function: JepsenOpFunction,
         fault: serde_json::Value,
     ) {
-        let event = blank_event(HistoryProcess::Harness(HarnessComponent::Nemesis), kind, function);
+        let event = blank_event(HistoryProcess::Harness(NemesisOrObserver::Nemesis), kind, function);
         self.append(HistoryEvent { fault: Some(fault), ..event });
         self.lock_writer().flush();
     }
 
     pub(crate) fn record_replica_hashes(&self, shard: u32, replicas: Vec<ReplicaHashReport>) {
         let event = blank_event(
-            HistoryProcess::Harness(HarnessComponent::Observer),
+            HistoryProcess::Harness(NemesisOrObserver::Observer),
             HistoryEventType::Info,
-            OperationFunction::Compare,
+            JepsenOpFunction::Compare,
         );
-        let answer = EventPayload { shard: Some(shard), ..EventPayload::default() };
+        let answer = HistoryEventPayload { shard: Some(shard), ..HistoryEventPayload::default() };
         self.append(HistoryEvent { answer, replicas: Some(replicas), ..event });
     }
 
     pub(crate) fn write_end_marker(&self) {
         self.append(blank_event(
-            HistoryProcess::Harness(HarnessComponent::Observer),
+            HistoryProcess::Harness(NemesisOrObserver::Observer),
             HistoryEventType::Info,
-            OperationFunction::End,
+            JepsenOpFunction::End,
         ));
     }
 
@@ -136,12 +138,12 @@ impl HistoryRecorder {
         }
     }
 
-    fn lock_writer(&self) -> MutexGuard<'_, EventLineWriter<BufWriter<File>>> {
+    fn lock_writer(&self) -> MutexGuard<'_, HistoryLineWriter<BufWriter<File>>> {
         self.file.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<W: Write> EventLineWriter<W> {
+impl<W: Write> HistoryLineWriter<W> {
     fn append(&mut self, event: HistoryEvent) {
         let event = HistoryEvent { index: self.count, ..event };
         self.write_unless_failed(|out| {
@@ -163,8 +165,8 @@ impl<W: Write> EventLineWriter<W> {
     }
 }
 
-fn blank_event(process: HistoryProcess, kind: HistoryEventType, function: OperationFunction) -> HistoryEvent {
-    let (key, answer, error, fault, replicas) = (None, EventPayload::default(), None, None, None);
+fn blank_event(process: HistoryProcess, kind: HistoryEventType, function: JepsenOpFunction) -> HistoryEvent {
+    let (key, answer, error, fault, replicas) = (None, HistoryEventPayload::default(), None, None, None);
     HistoryEvent { index: 0, time_ns: 0, process, kind, function, key, answer, error, fault, replicas }
 }
 

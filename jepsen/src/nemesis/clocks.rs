@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::env::TestEnvironmentError;
 use crate::env::clock::FakeWallClock;
-use crate::nemesis::testbed::Testbed;
+use crate::nemesis::testbed::NemesisTestbed;
 use crate::nemesis::{FaultKind, FaultSpec};
 
 /// The offset of a fault whose schedule names none: an hour.
@@ -22,7 +22,7 @@ pub(super) struct ActiveClockSkew {
     is_offset_applied: bool,
 }
 
-impl Testbed {
+impl NemesisTestbed {
     pub(super) fn skew_clocks(
         &self,
         nodes: Vec<u32>,

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use crate::env::disk::{CorruptionMethod, CorruptionTarget, corrupt_data_dir};
 use crate::env::system::run_blocking;
 use crate::env::{DirectedLink, TestEnvironmentError};
-use crate::nemesis::testbed::{POLL_INTERVAL, Testbed};
+use crate::nemesis::testbed::{NemesisTestbed, POLL_INTERVAL};
 use crate::nemesis::{FaultSpec, FaultTarget, PartitionShape};
 
 /// How long a damaged node may take to serve again or to end.
@@ -31,7 +31,7 @@ const CORRUPTED_START_TIMEOUT: Duration = Duration::from_secs(15);
 const REFUSAL_MESSAGES: [&str; 2] = ["is damaged", "and was durable up to"];
 const LOG_LINES_MAX: usize = 4;
 
-impl Testbed {
+impl NemesisTestbed {
     /// Kills a node and corrupts its disk. `None`: the node corrupted earlier refuses to start.
     pub(super) async fn corrupt_disk(
         &mut self,
@@ -129,15 +129,15 @@ const BLOCK_BYTES: usize = 4096;
 
 /// A node that was started on a data directory that it must refuse.
 #[derive(Debug)]
-pub(super) struct StagedBadDirectory {
+pub(super) struct BadDataDirectoryFault {
     node: u32,
     refused: bool,
     original_directory: PathBuf,
     cut_links: Vec<DirectedLink>,
 }
 
-impl Testbed {
-    /// Copies every node's directory, for [`Testbed::restore_old_directory`].
+impl NemesisTestbed {
+    /// Copies every node's directory, for [`NemesisTestbed::restore_old_directory`].
     pub(crate) fn back_up_directories(&self) -> Result<(), TestEnvironmentError> {
         for node in &self.env.nodes {
             copy_dir_recursive(&node.config.data, &node.config.data.with_extension("founded"))
@@ -151,7 +151,7 @@ impl Testbed {
     pub(super) async fn restore_old_directory(
         &mut self,
         id: u32,
-    ) -> Result<(StagedBadDirectory, Value), TestEnvironmentError> {
+    ) -> Result<(BadDataDirectoryFault, Value), TestEnvironmentError> {
         self.node(id).kill_and_wait();
         let data = self.node(id).config.data.clone();
         let (founded, before) = (data.with_extension("founded"), data.with_extension("before"));
@@ -162,7 +162,7 @@ impl Testbed {
 
     /// Corrupts the middle of a node's log and starts it isolated, so it must detect that by
     /// itself.
-    pub(super) async fn damage_log(&mut self, id: u32) -> Result<(StagedBadDirectory, Value), TestEnvironmentError> {
+    pub(super) async fn damage_log(&mut self, id: u32) -> Result<(BadDataDirectoryFault, Value), TestEnvironmentError> {
         self.node(id).kill_and_wait();
         let data = self.node(id).config.data.clone();
         let before = data.with_extension("before");
@@ -178,7 +178,7 @@ impl Testbed {
         id: u32,
         original_directory: PathBuf,
         cut_links: Vec<DirectedLink>,
-    ) -> Result<(StagedBadDirectory, Value), TestEnvironmentError> {
+    ) -> Result<(BadDataDirectoryFault, Value), TestEnvironmentError> {
         self.start_node(id)?;
         let deadline = Instant::now() + REFUSAL_TIMEOUT;
         while !self.node(id).reap_if_exited() && Instant::now() < deadline {
@@ -188,15 +188,15 @@ impl Testbed {
         // It was meant to.
         let how = if refused { self.node(id).unexpected_exits.pop() } else { None };
         let evidence = json!({ "nodes": [id], "ended": how, "bit": refused });
-        Ok((StagedBadDirectory { node: id, refused, original_directory, cut_links }, evidence))
+        Ok((BadDataDirectoryFault { node: id, refused, original_directory, cut_links }, evidence))
     }
 
     /// Restores the real directory of a node that refused the staged one, and starts it.
     pub(super) async fn restore_real_directory(
         &mut self,
-        staged: StagedBadDirectory,
+        staged: BadDataDirectoryFault,
     ) -> Result<Value, TestEnvironmentError> {
-        let StagedBadDirectory { node: id, refused, original_directory, cut_links } = staged;
+        let BadDataDirectoryFault { node: id, refused, original_directory, cut_links } = staged;
         self.env.restore_links(&cut_links).await?;
         let node = self.node(id);
         if refused {
@@ -254,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusal_to_start_is_distinguished_from_a_failure() {
+    fn nemesis_tells_a_nodes_refusal_to_start_from_a_crash() {
         let log = "2026 INFO it starts\n2026 WARN a snapshot is read again\nError: the log in /d is damaged: x\n";
         let said = first_warnings_and_errors(log);
         assert_eq!(said.len(), 2, "{said:?}");

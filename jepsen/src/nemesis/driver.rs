@@ -9,11 +9,11 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::env::TestEnvironmentError;
-use crate::history::{HistoryEventType, HistoryRecorder, OperationFunction};
+use crate::history::{HistoryEventType, HistoryRecorder, JepsenOpFunction};
 use crate::nemesis::clocks::STROBE_INTERVAL;
 use crate::nemesis::inject::ActiveFault;
 use crate::nemesis::members::{REQUEST_RETRY_INTERVAL, SETTLE_TIMEOUT};
-use crate::nemesis::testbed::Testbed;
+use crate::nemesis::testbed::NemesisTestbed;
 use crate::nemesis::{FaultKind, FaultSchedule, FaultScheduleStep};
 
 /// How long the map must stay unchanged to count as settled: longer than the controller's interval.
@@ -21,7 +21,7 @@ const SETTLE_PERIOD: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub(crate) struct NemesisDriver {
-    pub(crate) testbed: Testbed,
+    pub(crate) testbed: NemesisTestbed,
     /// Whether there are spare machines, so that nodes may come and go.
     changes_members: bool,
     recorder: Arc<HistoryRecorder>,
@@ -40,7 +40,7 @@ pub(crate) struct FaultCounts {
 }
 
 impl NemesisDriver {
-    pub(crate) fn new(testbed: Testbed, recorder: Arc<HistoryRecorder>) -> Self {
+    pub(crate) fn new(testbed: NemesisTestbed, recorder: Arc<HistoryRecorder>) -> Self {
         let changes_members = !testbed.spare_machines().is_empty();
         let (active, queued_changes, fault_counts) = Default::default();
         Self { testbed, changes_members, recorder, active, queued_changes, fault_counts }
@@ -191,7 +191,7 @@ impl NemesisDriver {
             return Ok(false);
         }
         self.count_fault(step, true, &evidence);
-        self.record_fault_event(OperationFunction::Fault, i, fault, evidence);
+        self.record_fault_event(JepsenOpFunction::Fault, i, fault, evidence);
         self.active.insert(i, (step.clone(), active));
         Ok(true)
     }
@@ -201,7 +201,7 @@ impl NemesisDriver {
         let fault = serde_json::to_value(step.fault).expect("it becomes JSON");
         let evidence = self.testbed.undo_fault(active).await?;
         self.count_fault(&step, false, &evidence);
-        self.record_fault_event(OperationFunction::Heal, i, fault, evidence);
+        self.record_fault_event(JepsenOpFunction::Heal, i, fault, evidence);
         Ok(())
     }
 
@@ -213,7 +213,7 @@ impl NemesisDriver {
     }
 
     /// Records what was done, with the evidence where there is some.
-    fn record_fault_event(&self, function: OperationFunction, i: usize, mut fault: Value, evidence: Value) {
+    fn record_fault_event(&self, function: JepsenOpFunction, i: usize, mut fault: Value, evidence: Value) {
         fault["step"] = json!(i);
         if let Value::Object(fields) = evidence {
             for (name, value) in fields {

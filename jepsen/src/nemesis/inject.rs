@@ -15,13 +15,13 @@ use crate::env::disk::{CorruptionMethod, PowerCutLoss};
 use crate::env::process::ProcessIdentity;
 use crate::env::system::{inject_sync_delays, inject_sync_failures, kill_and_wait};
 use crate::env::{DirectedLink, TestEnvironmentError};
-use crate::history::{HistoryEventType, HistoryRecorder, OperationFunction};
+use crate::history::{HistoryEventType, HistoryRecorder, JepsenOpFunction};
 use crate::nemesis::clocks::ActiveClockSkew;
-use crate::nemesis::directories::StagedBadDirectory;
-use crate::nemesis::members::RunningMembershipChange;
-use crate::nemesis::testbed::{POLL_INTERVAL, Testbed};
+use crate::nemesis::directories::BadDataDirectoryFault;
+use crate::nemesis::members::NemesisMembershipTask;
+use crate::nemesis::testbed::{NemesisTestbed, POLL_INTERVAL};
 use crate::nemesis::{FaultKind, FaultSchedule, FaultSpec, PartitionShape};
-use crate::observer::ClusterObserver;
+use crate::observer::JepsenClusterObserver;
 
 const STRACE_ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long nodes may refuse to take a snapshot before that fault is given up.
@@ -43,14 +43,14 @@ pub(super) enum ActiveFault {
     /// The tracers with these process ids make nodes' syncs slow.
     SyncsDelayed(Vec<u32>),
     /// This node was started on something that it must refuse.
-    BadDirectory(StagedBadDirectory),
+    BadDirectory(BadDataDirectoryFault),
     /// The disk of this node is damaged, and it is down.
     Corrupted(u32),
     ClocksSkewed(ActiveClockSkew),
-    MembershipChanging(RunningMembershipChange),
+    MembershipChanging(NemesisMembershipTask),
 }
 
-impl Testbed {
+impl NemesisTestbed {
     /// Injects a fault. Null: it had no target, because all are down already.
     pub(super) async fn inject_fault(
         &mut self,
@@ -289,7 +289,7 @@ fn to_active_fault<T>(active: fn(T) -> ActiveFault, done: Option<(T, Value)>) ->
 }
 
 /// Has every shard led by the voter that follows its leader.
-pub(crate) async fn rotate_leaders(observer: &ClusterObserver, client: &Client) -> Value {
+pub(crate) async fn rotate_leaders(observer: &JepsenClusterObserver, client: &Client) -> Value {
     let mut moved = Vec::new();
     for (shard, voters) in observer.voters_by_shard().await {
         let Some(leader) = observer.find_leader(shard).await.map(|it| it.node) else { continue };
@@ -306,7 +306,7 @@ pub(crate) async fn rotate_leaders(observer: &ClusterObserver, client: &Client) 
 /// Runs a schedule of leadership transfers only. Returns the attempts and the successes.
 pub(crate) async fn run_transfer_schedule(
     schedule: &FaultSchedule,
-    observer: &ClusterObserver,
+    observer: &JepsenClusterObserver,
     client: &Client,
     recorder: &Arc<HistoryRecorder>,
 ) -> (u64, u64) {
@@ -318,9 +318,9 @@ pub(crate) async fn run_transfer_schedule(
         tried += 1;
         bit += u64::from(evidence["bit"] == true);
         evidence["name"] = json!(FaultKind::Transfer);
-        recorder.record_nemesis_event(HistoryEventType::Info, OperationFunction::Fault, evidence);
+        recorder.record_nemesis_event(HistoryEventType::Info, JepsenOpFunction::Fault, evidence);
         let healed = json!({ "name": FaultKind::Transfer });
-        recorder.record_nemesis_event(HistoryEventType::Info, OperationFunction::Heal, healed);
+        recorder.record_nemesis_event(HistoryEventType::Info, JepsenOpFunction::Heal, healed);
     }
     (tried, bit)
 }

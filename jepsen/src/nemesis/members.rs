@@ -27,8 +27,8 @@ use tokio::time::Instant;
 
 use crate::env::TestEnvironmentError;
 use crate::nemesis::MembershipFaultKind;
-use crate::nemesis::testbed::Testbed;
-use crate::workload::TestMachine;
+use crate::nemesis::testbed::NemesisTestbed;
+use crate::workload::JepsenNodeEndpoints;
 
 const NODES_MIN: usize = 3;
 /// How long to repeat a request that is refused: longer than most other faults last.
@@ -39,14 +39,14 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
-pub(super) struct RunningMembershipChange {
+pub(super) struct NemesisMembershipTask {
     task: JoinSet<Value>,
     result: Option<Value>,
     /// The machine whose node was killed before.
     killed_machine: Option<u32>,
 }
 
-impl RunningMembershipChange {
+impl NemesisMembershipTask {
     pub(super) fn is_finished(&mut self) -> bool {
         if let Some(joined) = self.task.try_join_next() {
             self.result = Some(joined.expect("nobody cancels it"));
@@ -55,14 +55,14 @@ impl RunningMembershipChange {
     }
 }
 
-impl Testbed {
+impl NemesisTestbed {
     /// Starts a membership change. `hit`: the machine of the leaving node, if any. `None`: there is
     /// no candidate.
     pub(super) fn change_members(
         &mut self,
         hit: u32,
         change: Option<MembershipFaultKind>,
-    ) -> Option<(RunningMembershipChange, Value)> {
+    ) -> Option<(NemesisMembershipTask, Value)> {
         let (members, spares) = (self.member_machines(), self.spare_machines());
         let spare = spares.into_iter().find(|id| self.env.nodes[*id as usize - 1].server.is_running());
         let node = self.machines[hit as usize - 1].node_id()?;
@@ -86,13 +86,13 @@ impl Testbed {
         let operator = MembershipChangeRequester { machines: self.machines.clone(), change: wish, reason };
         let mut task = JoinSet::new();
         task.spawn(operator.execute());
-        Some((RunningMembershipChange { task, result: None, killed_machine }, evidence))
+        Some((NemesisMembershipTask { task, result: None, killed_machine }, evidence))
     }
 
     /// Returns the result of a finished change, and restarts the node that it killed.
     pub(super) fn finish_membership_change(
         &mut self,
-        mut change: RunningMembershipChange,
+        mut change: NemesisMembershipTask,
     ) -> Result<Value, TestEnvironmentError> {
         if let Some(dead) = change.killed_machine {
             self.start_node(dead)?;
@@ -119,7 +119,7 @@ impl Testbed {
 
 /// Requests a change and waits for it to finish.
 struct MembershipChangeRequester {
-    machines: Vec<TestMachine>,
+    machines: Vec<JepsenNodeEndpoints>,
     change: Wish,
     /// A unique reason, which identifies the operation in the cluster's history.
     reason: String,
@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_completed_changes_count_as_evidence() {
+    fn nemesis_counts_only_completed_membership_changes_as_effective() {
         let operation = |kind: &str, changes_made: u32, failed: Option<&str>| -> Operation {
             let state = if failed.is_some() { "failed" } else { "done" };
             let json = json!({

@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn schedule_is_determined_by_its_seed() {
+    fn fault_schedule_is_determined_by_its_seed() {
         assert_eq!(generate_schedule(1), generate_schedule(1));
         assert_ne!(generate_schedule(1), generate_schedule(2));
     }
@@ -482,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn schedule_keeps_other_faults_when_members_change() {
+    fn fault_schedule_keeps_other_faults_when_members_change() {
         let others = [FaultKind::Kill, FaultKind::Partition];
         let all = [FaultKind::Membership, FaultKind::Kill, FaultKind::Partition];
         for seed in 0..20 {
@@ -500,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn schedule_round_trips_through_json() {
+    fn fault_schedule_round_trips_through_json() {
         let schedule = generate_schedule(7);
         let text = serde_json::to_string(&schedule).expect("it becomes JSON");
         assert_eq!(serde_json::from_str::<FaultSchedule>(&text).expect("it was just written"), schedule);

@@ -5,24 +5,24 @@ use std::time::Duration;
 
 use steadfast_cli::client::Client;
 
-use crate::env::disk::LoopDisk;
+use crate::env::disk::LoopbackTestDisk;
 use crate::env::node::TestNodeProcess;
 use crate::env::system::kill_and_wait;
 use crate::env::{DirectedLink, TestEnvironment, TestEnvironmentError};
 use crate::nemesis::{FaultTarget, PartitionShape};
-use crate::observer::ClusterObserver;
-use crate::workload::TestMachine;
+use crate::observer::JepsenClusterObserver;
+use crate::workload::JepsenNodeEndpoints;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
-pub(crate) struct Testbed {
+pub(crate) struct NemesisTestbed {
     pub(crate) env: TestEnvironment,
-    pub(super) observer: ClusterObserver,
+    pub(super) observer: JepsenClusterObserver,
     pub(super) shards: u32,
     /// The machines of the environment, in its order, and whose nodes are on them.
-    pub(super) machines: Vec<TestMachine>,
+    pub(super) machines: Vec<JepsenNodeEndpoints>,
     /// The one node whose disk is damaged.
     pub(super) corrupted: Option<u32>,
     /// The number of faults so far, which tells the next from all others.
@@ -30,11 +30,11 @@ pub(crate) struct Testbed {
     pub(super) slow_sync_tracers: Vec<Child>,
 }
 
-impl Testbed {
+impl NemesisTestbed {
     pub(crate) fn new(
         env: TestEnvironment,
-        machines: Vec<TestMachine>,
-        observer: ClusterObserver,
+        machines: Vec<JepsenNodeEndpoints>,
+        observer: JepsenClusterObserver,
         shards: u32,
     ) -> Self {
         let slow_sync_tracers = Vec::new();
@@ -45,7 +45,7 @@ impl Testbed {
         &mut self.env.nodes[id as usize - 1]
     }
 
-    pub(super) fn disk(&self, id: u32) -> &LoopDisk {
+    pub(super) fn disk(&self, id: u32) -> &LoopbackTestDisk {
         &self.env.disks[id as usize - 1]
     }
 

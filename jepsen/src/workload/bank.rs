@@ -15,9 +15,9 @@ use steadfast_cli::api::ops::{GetOp, Op, OpResult, PutOp};
 use steadfast_cli::api::txn::{TxnAnswer, TxnCondition, TxnRequest};
 use tokio::task::JoinSet;
 
-use crate::history::{BankAccount, EventPayload, HistoryEventType, HistoryValue, OperationFunction, ReadMode};
+use crate::history::{BankAccount, HistoryEventPayload, HistoryEventType, HistoryValue, JepsenOpFunction, ReadMode};
 use crate::workload::connection::{declared_read_mode, leader_hint, payload_from_metadata};
-use crate::workload::reply::{OperationSuccess, UNPARSABLE_VALUE};
+use crate::workload::reply::{UNPARSABLE_VALUE, WorkloadOpSuccess};
 use crate::workload::session::WorkloadClient;
 use crate::workload::{FINAL_READ_ATTEMPTS, WorkloadContext};
 
@@ -116,15 +116,19 @@ impl WorkloadClient {
     /// Reads all accounts of a bank at once.
     async fn read_balances(&mut self, bank: &str) -> Result<Vec<BankAccount>, HistoryEventType> {
         let mode = Some(ReadMode::Linearizable);
-        let call = self.invocation(OperationFunction::Balances, bank, EventPayload { mode, ..EventPayload::default() });
+        let call = self.invocation(
+            JepsenOpFunction::Balances,
+            bank,
+            HistoryEventPayload { mode, ..HistoryEventPayload::default() },
+        );
         let request = TxnRequest { then: account_read_ops(bank), ..TxnRequest::default() };
         let (machine, begun) = self.begin_operation(call);
         let read = self.connection(machine).http_client().txn(&request).await;
         let seen = read.as_ref().map(|it| parse_account_reads(&it.answer)).unwrap_or_default();
         let reply = read.map_err(Into::into).map(|it| {
             let (mode, accounts) = (declared_read_mode(&it.facts), seen.clone());
-            let payload = EventPayload { mode, accounts, ..payload_from_metadata(&it.facts) };
-            OperationSuccess { payload, leader: leader_hint(&it.facts), observed: None }
+            let payload = HistoryEventPayload { mode, accounts, ..payload_from_metadata(&it.facts) };
+            WorkloadOpSuccess { payload, leader: leader_hint(&it.facts), observed: None }
         });
         // Whether it is executed or not changes nothing.
         self.complete_operation(begun, bank, reply, false).await.map(|_| seen)
@@ -140,15 +144,15 @@ impl WorkloadClient {
         changes: &[AccountUpdate],
     ) -> Result<Vec<BankAccount>, HistoryEventType> {
         let accounts = changes.iter().map(|change| change.to).collect();
-        let asked = EventPayload { value: HistoryValue::One(by), accounts, ..EventPayload::default() };
-        let call = self.invocation(OperationFunction::Transfer, bank, asked);
+        let asked = HistoryEventPayload { value: HistoryValue::One(by), accounts, ..HistoryEventPayload::default() };
+        let call = self.invocation(JepsenOpFunction::Transfer, bank, asked);
         let by_value = self.random.random_range(0..2) == 0;
         let request = transfer_txn(bank, changes, by_value);
         let (machine, begun) = self.begin_operation(call);
         let done = match self.connection(machine).http_client().txn(&request).await {
             Ok(it) if !it.answer.succeeded => {
                 let now = parse_account_reads(&it.answer);
-                let current = EventPayload { accounts: now.clone(), ..payload_from_metadata(&it.facts) };
+                let current = HistoryEventPayload { accounts: now.clone(), ..payload_from_metadata(&it.facts) };
                 self.record_failed_condition(begun, "the accounts are not as they were seen".to_owned(), current);
                 return Ok(now);
             }
@@ -156,8 +160,9 @@ impl WorkloadClient {
         };
         let revision = done.as_ref().ok().and_then(|it| it.answer.revision).map(|it| it.0);
         let reply = done.map_err(Into::into).map(|it| {
-            let payload = EventPayload { value: HistoryValue::One(by), revision, ..payload_from_metadata(&it.facts) };
-            OperationSuccess { payload, leader: leader_hint(&it.facts), observed: None }
+            let payload =
+                HistoryEventPayload { value: HistoryValue::One(by), revision, ..payload_from_metadata(&it.facts) };
+            WorkloadOpSuccess { payload, leader: leader_hint(&it.facts), observed: None }
         });
         let ended = self.complete_operation(begun, bank, reply, true).await;
         ended.map(|_| accounts_after_transfer(seen, changes, revision.unwrap_or_default()))
@@ -252,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn transfers_conserve_the_total() {
+    fn bank_workload_transfers_conserve_the_total() {
         let mut random = StdRng::seed_from_u64(1);
         let mut seen: Vec<BankAccount> = Vec::new();
         for by in 1..1_000 {
@@ -273,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn transfer_expects_the_accounts_last_seen() {
+    fn bank_transfer_txn_is_conditional_on_the_accounts_last_seen() {
         let from = BankAccount { account: 0, balance: 95, by: 17, revision: 8 };
         let changes = [AccountUpdate { from, to: BankAccount { balance: 90, by: 20, ..from } }];
         let sent = |by_value| serde_json::json!(transfer_txn("b", &changes, by_value));
@@ -288,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn accounts_are_parsed_by_position() {
+    fn bank_accounts_are_parsed_from_txn_results_by_position() {
         let response = r#"{"succeeded":false,"results":[
     {"get":{"found":true,"value":"95.17","revision":"8"}}, {"get":{"found":false}},
     {"get":{"found":true,"value":"-5.18","revision":"9"}},

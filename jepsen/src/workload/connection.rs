@@ -21,10 +21,10 @@ use steadfast_cli::client::incr::Incr;
 use steadfast_cli::client::kv::{Condition, Consistency, Facts};
 use steadfast_cli::client::{Client, ClientError};
 
-use crate::history::{EventPayload, HistoryEventType, HistoryValue, ReadMode};
+use crate::history::{HistoryEventPayload, HistoryEventType, HistoryValue, ReadMode};
 use crate::workload::redis;
 use crate::workload::reply::{
-    LeaderHintFromReply, ObservedValue, OperationFailure, OperationSuccess, UNPARSABLE_VALUE, WritePrecondition,
+    LeaderHintFromReply, ObservedValue, UNPARSABLE_VALUE, WorkloadOpFailure, WorkloadOpSuccess, WritePrecondition,
     parse_value,
 };
 
@@ -49,7 +49,7 @@ impl WorkloadConnection {
         }
     }
 
-    pub(super) async fn get(&mut self, key: &str, mode: ReadMode) -> Result<OperationSuccess, OperationFailure> {
+    pub(super) async fn get(&mut self, key: &str, mode: ReadMode) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         let client = match self {
             Self::Http(client) => client,
             Self::Redis(connection) => return connection.get(key).await,
@@ -65,18 +65,18 @@ impl WorkloadConnection {
             etag: found.etag.clone(),
             revision: Some(found.revision),
         });
-        let payload = EventPayload {
+        let payload = HistoryEventPayload {
             value: observed.as_ref().map_or(HistoryValue::Null, |observed| HistoryValue::One(observed.value)),
             mode: declared_read_mode(&read.facts),
             revision: read.found.as_ref().map(|found| found.revision),
             ttl_ms: read.found.as_ref().and_then(|found| found.expires_in_ms),
             ..payload_from_metadata(&read.facts)
         };
-        Ok(OperationSuccess { payload, leader: leader_hint(&read.facts), observed })
+        Ok(WorkloadOpSuccess { payload, leader: leader_hint(&read.facts), observed })
     }
 
     /// Reads the values of keys, each by itself.
-    pub(super) async fn get_all(&mut self, keys: &[String]) -> Result<Vec<Option<u64>>, OperationFailure> {
+    pub(super) async fn get_all(&mut self, keys: &[String]) -> Result<Vec<Option<u64>>, WorkloadOpFailure> {
         if let Self::Redis(connection) = self {
             return connection.get_all(keys).await;
         }
@@ -95,7 +95,7 @@ impl WorkloadConnection {
         (value, bytes): (u64, usize),
         ttl_ms: Option<u64>,
         expected: WritePrecondition,
-    ) -> Result<OperationSuccess, OperationFailure> {
+    ) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         let client = match self {
             Self::Http(client) => client,
             Self::Redis(connection) => return connection.set(key, value, expected).await,
@@ -108,24 +108,25 @@ impl WorkloadConnection {
         let body = Bytes::from(format!("{value:0bytes$}"));
         let stored = client.put(key.as_bytes(), body, ttl_ms, &condition).await?;
         let revision = Some(stored.revision);
-        let payload = EventPayload { revision, ttl_ms: stored.expires_in_ms, ..payload_from_metadata(&stored.facts) };
+        let payload =
+            HistoryEventPayload { revision, ttl_ms: stored.expires_in_ms, ..payload_from_metadata(&stored.facts) };
         let observed = Some(ObservedValue { value, etag: stored.etag, revision });
-        Ok(OperationSuccess { payload, leader: leader_hint(&stored.facts), observed })
+        Ok(WorkloadOpSuccess { payload, leader: leader_hint(&stored.facts), observed })
     }
 
-    pub(super) async fn delete(&mut self, key: &str) -> Result<OperationSuccess, OperationFailure> {
+    pub(super) async fn delete(&mut self, key: &str) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         let client = match self {
             Self::Http(client) => client,
             Self::Redis(connection) => return connection.delete(key).await,
         };
         let deleted = client.delete(key.as_bytes(), &Condition::Always).await?;
         let revision = deleted.existed.then_some(deleted.revision);
-        let payload = EventPayload { revision, ..payload_from_metadata(&deleted.facts) };
-        Ok(OperationSuccess { payload, leader: leader_hint(&deleted.facts), observed: None })
+        let payload = HistoryEventPayload { revision, ..payload_from_metadata(&deleted.facts) };
+        Ok(WorkloadOpSuccess { payload, leader: leader_hint(&deleted.facts), observed: None })
     }
 
     /// Adds one to a number. Its value is the sum.
-    pub(super) async fn increment(&mut self, key: &str) -> Result<OperationSuccess, OperationFailure> {
+    pub(super) async fn increment(&mut self, key: &str) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         let client = match self {
             Self::Http(client) => client,
             Self::Redis(connection) => return connection.increment(key).await,
@@ -133,12 +134,12 @@ impl WorkloadConnection {
         let counted = client.incr(key.as_bytes(), &Incr::default(), &Condition::Always).await?;
         let value = HistoryValue::One(u64::try_from(counted.value()).unwrap_or(UNPARSABLE_VALUE));
         let revision = Some(counted.answer.revision.0);
-        let payload = EventPayload { value, revision, ..payload_from_metadata(&counted.facts) };
-        Ok(OperationSuccess { payload, leader: leader_hint(&counted.facts), observed: None })
+        let payload = HistoryEventPayload { value, revision, ..payload_from_metadata(&counted.facts) };
+        Ok(WorkloadOpSuccess { payload, leader: leader_hint(&counted.facts), observed: None })
     }
 }
 
-impl From<ClientError> for OperationFailure {
+impl From<ClientError> for WorkloadOpFailure {
     fn from(error: ClientError) -> Self {
         let (kind, why) = match &error {
             ClientError::Problem { problem, .. } => classify_problem(problem),
@@ -157,7 +158,8 @@ impl From<ClientError> for OperationFailure {
         };
         // A condition that does not hold was decided by a leader.
         let current = error.current().filter(|_| kind == HistoryEventType::Fail);
-        let current = current.map(|it| EventPayload { revision: it.revision, ..payload_from_metadata(&it.facts) });
+        let current =
+            current.map(|it| HistoryEventPayload { revision: it.revision, ..payload_from_metadata(&it.facts) });
         Self { kind, why, leader, current }
     }
 }
@@ -173,15 +175,15 @@ fn classify_problem(problem: &Problem) -> (HistoryEventType, String) {
     }
 }
 
-pub(super) fn payload_from_metadata(facts: &Facts) -> EventPayload {
-    EventPayload {
+pub(super) fn payload_from_metadata(facts: &Facts) -> HistoryEventPayload {
+    HistoryEventPayload {
         node: Some(facts.node),
         shard: Some(facts.shard),
         applied: Some(facts.applied),
         term: facts.term.parse().ok(),
         log_time_ms: Some(facts.log_time_ms),
         staleness_ms: facts.staleness_ms,
-        ..EventPayload::default()
+        ..HistoryEventPayload::default()
     }
 }
 
@@ -223,7 +225,7 @@ mod tests {
     #[track_caller]
     fn assert_classified_as(error: ClientError, write: HistoryEventType) {
         let text = error.to_string();
-        assert_eq!(OperationFailure::from(error).kind, write, "{text}");
+        assert_eq!(WorkloadOpFailure::from(error).kind, write, "{text}");
     }
 
     #[test]
@@ -237,15 +239,15 @@ mod tests {
     }
 
     #[test]
-    fn body_that_contradicts_its_status_is_not_trusted() {
+    fn jepsen_client_distrusts_a_body_that_contradicts_its_status() {
         assert_classified_as(problem_error(504, Outcome::NotApplied), HistoryEventType::Info);
         assert_classified_as(problem_error(500, Outcome::NotApplied), HistoryEventType::Info);
         assert_classified_as(problem_error(503, Outcome::Unknown), HistoryEventType::Info);
-        assert!(OperationFailure::from(problem_error(503, Outcome::Unknown)).why.contains("yet"));
+        assert!(WorkloadOpFailure::from(problem_error(503, Outcome::Unknown)).why.contains("yet"));
     }
 
     #[test]
-    fn unsent_write_fails_and_sent_write_is_indeterminate() {
+    fn jepsen_records_an_unsent_write_as_fail_and_a_sent_one_as_info() {
         let endpoint = "http://127.0.0.1:7301".to_owned();
         let why = "reset".to_owned();
         let tried = vec![(endpoint.clone(), "refused".to_owned())];

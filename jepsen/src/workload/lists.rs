@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use tokio::task::JoinSet;
 
-use crate::history::{EventPayload, HistoryValue, OperationFunction, ReadMode};
+use crate::history::{HistoryEventPayload, HistoryValue, JepsenOpFunction, ReadMode};
 use crate::workload::session::WorkloadClient;
 use crate::workload::{FINAL_READ_ATTEMPTS, WorkloadContext, WorkloadKind};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ListAction {
+enum ListWorkloadAction {
     Append,
     Range,
     Enqueue,
@@ -17,10 +17,11 @@ enum ListAction {
     BlockingPop,
 }
 
-const APPEND_WEIGHTS: &[(ListAction, u32)] = &[(ListAction::Append, 60), (ListAction::Range, 40)];
+const APPEND_WEIGHTS: &[(ListWorkloadAction, u32)] =
+    &[(ListWorkloadAction::Append, 60), (ListWorkloadAction::Range, 40)];
 /// A few more pops than pushes: queues are often empty, so pops do block.
-const QUEUE_WEIGHTS: &[(ListAction, u32)] =
-    &[(ListAction::Enqueue, 48), (ListAction::BlockingPop, 42), (ListAction::Pop, 10)];
+const QUEUE_WEIGHTS: &[(ListWorkloadAction, u32)] =
+    &[(ListWorkloadAction::Enqueue, 48), (ListWorkloadAction::BlockingPop, 42), (ListWorkloadAction::Pop, 10)];
 
 pub(super) async fn run_list_client(mut session: WorkloadClient, workload: WorkloadKind) {
     while !session.shared.is_stopped() {
@@ -32,7 +33,7 @@ pub(super) async fn run_list_client(mut session: WorkloadClient, workload: Workl
 
 /// Reads every list, or drains every queue, through every node.
 pub(super) async fn read_all_lists(workload: WorkloadKind, shared: &Arc<WorkloadContext>) {
-    let act = if workload == WorkloadKind::Queue { ListAction::Pop } else { ListAction::Range };
+    let act = if workload == WorkloadKind::Queue { ListWorkloadAction::Pop } else { ListWorkloadAction::Range };
     let mut readers = JoinSet::new();
     for machine in shared.member_indexes() {
         let mut session = WorkloadClient::for_final_reads(shared, 0, machine);
@@ -53,24 +54,24 @@ pub(super) async fn read_all_lists(workload: WorkloadKind, shared: &Arc<Workload
 }
 
 /// Performs and records one operation. Returns its result, if it succeeded.
-async fn perform_list_action(session: &mut WorkloadClient, act: ListAction, key: &str) -> Option<HistoryValue> {
+async fn perform_list_action(session: &mut WorkloadClient, act: ListWorkloadAction, key: &str) -> Option<HistoryValue> {
     let item = session.shared.next_value();
     let (function, value) = match act {
-        ListAction::Append => (OperationFunction::Append, HistoryValue::One(item)),
-        ListAction::Enqueue => (OperationFunction::Enqueue, HistoryValue::One(item)),
-        ListAction::Range => (OperationFunction::Range, HistoryValue::Null),
-        ListAction::Pop | ListAction::BlockingPop => (OperationFunction::Dequeue, HistoryValue::Null),
+        ListWorkloadAction::Append => (JepsenOpFunction::Append, HistoryValue::One(item)),
+        ListWorkloadAction::Enqueue => (JepsenOpFunction::Enqueue, HistoryValue::One(item)),
+        ListWorkloadAction::Range => (JepsenOpFunction::Range, HistoryValue::Null),
+        ListWorkloadAction::Pop | ListWorkloadAction::BlockingPop => (JepsenOpFunction::Dequeue, HistoryValue::Null),
     };
     let mode = function.is_read().then_some(ReadMode::Linearizable);
-    let call = session.invocation(function, key, EventPayload { value, mode, ..EventPayload::default() });
+    let call = session.invocation(function, key, HistoryEventPayload { value, mode, ..HistoryEventPayload::default() });
     let (machine, begun) = session.begin_operation(call);
     let connection = session.connection(machine).redis_connection();
     let reply = match act {
-        ListAction::Append | ListAction::Enqueue => connection.push(key, item).await,
-        ListAction::Range => connection.read_list(key).await,
-        ListAction::Pop => connection.pop(key).await,
-        ListAction::BlockingPop => connection.blocking_pop(key).await,
+        ListWorkloadAction::Append | ListWorkloadAction::Enqueue => connection.push(key, item).await,
+        ListWorkloadAction::Range => connection.read_list(key).await,
+        ListWorkloadAction::Pop => connection.pop(key).await,
+        ListWorkloadAction::BlockingPop => connection.blocking_pop(key).await,
     };
     let result = reply.as_ref().ok().map(|reply| reply.payload.value.clone());
-    session.complete_operation(begun, key, reply, act != ListAction::Range).await.ok().and(result)
+    session.complete_operation(begun, key, reply, act != ListWorkloadAction::Range).await.ok().and(result)
 }

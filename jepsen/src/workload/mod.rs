@@ -205,7 +205,7 @@ impl WorkloadKind {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct OutcomeCounters {
+pub(crate) struct OkFailInfoCounters {
     pub(crate) ok: AtomicU64,
     pub(crate) fail: AtomicU64,
     pub(crate) info: AtomicU64,
@@ -215,8 +215,8 @@ pub(crate) struct OutcomeCounters {
 pub(crate) struct WorkloadContext {
     pub(crate) recorder: Arc<HistoryRecorder>,
     /// The machines that they use, not all of which need be members.
-    pub(crate) machines: Vec<TestMachine>,
-    pub(crate) counts: OutcomeCounters,
+    pub(crate) machines: Vec<JepsenNodeEndpoints>,
+    pub(crate) counts: OkFailInfoCounters,
     seed: u64,
     prefix: String,
     protocol: WorkloadProtocol,
@@ -233,7 +233,7 @@ impl WorkloadContext {
     /// Returns what the clients of a run share, which speak HTTP. It writes to keys that begin with `prefix`.
     pub(crate) fn new(
         recorder: Arc<HistoryRecorder>,
-        machines: Vec<TestMachine>,
+        machines: Vec<JepsenNodeEndpoints>,
         prefix: String,
         seed: u64,
         keys: RotatingKeyPool,
@@ -241,7 +241,7 @@ impl WorkloadContext {
         Self {
             recorder,
             machines,
-            counts: OutcomeCounters::default(),
+            counts: OkFailInfoCounters::default(),
             seed,
             prefix,
             protocol: WorkloadProtocol::Http,
@@ -300,7 +300,7 @@ pub(crate) fn build_client(
 /// A machine keeps its number and addresses for the whole run, but its node id may change: a
 /// removed node is succeeded by a new one on an empty directory. So ids are learned from the nodes.
 #[derive(Clone, Debug)]
-pub(crate) struct TestMachine {
+pub(crate) struct JepsenNodeEndpoints {
     /// Where it serves clients over HTTP.
     pub(crate) endpoint: String,
     /// Where it serves those that speak the Redis protocol, if it does.
@@ -309,7 +309,7 @@ pub(crate) struct TestMachine {
     node: Arc<AtomicU32>,
 }
 
-impl TestMachine {
+impl JepsenNodeEndpoints {
     /// Returns a machine whose node has this id; `None`: it belongs to no cluster.
     pub(crate) fn new(node: Option<u32>, endpoint: String) -> Self {
         Self { endpoint, redis: None, node: Arc::new(AtomicU32::new(node.unwrap_or(0))) }
@@ -389,7 +389,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retired_keys_are_replaced_by_new_ones() {
+    fn workload_key_pool_replaces_a_used_up_key_with_a_new_one() {
         let keys = RotatingKeyPool::new(6, 2, 1000);
         for _ in 0..1000 {
             assert_eq!(keys.choose(0.0), 0);
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn successive_keys_go_to_successive_shards() {
+    fn workload_spreads_successive_keys_over_successive_shards() {
         for shards in [1, 3, 6, 7, 256] {
             let keys = RotatingKeyPool::new(shards, 1, 1);
             for number in 0..u64::from(2 * shards) {

@@ -24,9 +24,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
-use crate::history::{EventPayload, HistoryEventType, HistoryValue, ReadMode};
+use crate::history::{HistoryEventPayload, HistoryEventType, HistoryValue, ReadMode};
 use crate::workload::reply::{
-    LeaderHintFromReply, ObservedValue, OperationFailure, OperationSuccess, UNPARSABLE_VALUE, WritePrecondition,
+    LeaderHintFromReply, ObservedValue, UNPARSABLE_VALUE, WorkloadOpFailure, WorkloadOpSuccess, WritePrecondition,
     parse_value,
 };
 
@@ -50,15 +50,15 @@ impl WorkloadRedisConnection {
         Self { address, timeout, stream: None, transactions: 0 }
     }
 
-    pub(super) async fn get(&mut self, key: &str) -> Result<OperationSuccess, OperationFailure> {
+    pub(super) async fn get(&mut self, key: &str) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         let [value] = self.send_pipeline([&["GET", key]]).await?;
         let observed = parse_observed_value(value)?;
         let value = observed.as_ref().map_or(HistoryValue::Null, |observed| HistoryValue::One(observed.value));
-        Ok(OperationSuccess { observed, ..self.success_with(value) })
+        Ok(WorkloadOpSuccess { observed, ..self.success_with(value) })
     }
 
     /// Reads keys, which may be of several shards.
-    pub(super) async fn get_all(&mut self, keys: &[String]) -> Result<Vec<Option<u64>>, OperationFailure> {
+    pub(super) async fn get_all(&mut self, keys: &[String]) -> Result<Vec<Option<u64>>, WorkloadOpFailure> {
         let command: Vec<&str> = std::iter::once("MGET").chain(keys.iter().map(String::as_str)).collect();
         let [values] = self.send_pipeline([&command]).await?;
         let OwnedFrame::Array(values) = values else { return Err(classify_error_reply(values)) };
@@ -71,7 +71,7 @@ impl WorkloadRedisConnection {
         key: &str,
         value: u64,
         expected: WritePrecondition,
-    ) -> Result<OperationSuccess, OperationFailure> {
+    ) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         let text = value.to_string();
         let [done] = match expected {
             WritePrecondition::None => self.send_pipeline([&["SET", key, &text]]).await?,
@@ -82,21 +82,21 @@ impl WorkloadRedisConnection {
             }
         };
         if done == OwnedFrame::Null {
-            return Err(OperationFailure::new(HistoryEventType::Fail, "there is such a key".to_owned()));
+            return Err(WorkloadOpFailure::new(HistoryEventType::Fail, "there is such a key".to_owned()));
         }
         expect_ok(done)?;
         let observed = Some(ObservedValue { value, etag: String::new(), revision: None });
-        Ok(OperationSuccess { observed, ..self.success_with(HistoryValue::Null) })
+        Ok(WorkloadOpSuccess { observed, ..self.success_with(HistoryValue::Null) })
     }
 
-    pub(super) async fn delete(&mut self, key: &str) -> Result<OperationSuccess, OperationFailure> {
+    pub(super) async fn delete(&mut self, key: &str) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         let [count] = self.send_pipeline([&["DEL", key]]).await?;
         let OwnedFrame::Integer(0 | 1) = count else { return Err(classify_error_reply(count)) };
         Ok(self.success_with(HistoryValue::Null))
     }
 
     /// Adds one to a number: by itself and in a transaction, in turn.
-    pub(super) async fn increment(&mut self, key: &str) -> Result<OperationSuccess, OperationFailure> {
+    pub(super) async fn increment(&mut self, key: &str) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         self.transactions += 1;
         let sum = if self.transactions.is_multiple_of(2) {
             self.exec_in_transaction(&["INCR", key]).await?
@@ -109,61 +109,61 @@ impl WorkloadRedisConnection {
     }
 
     /// Appends an item to a list, and returns its length.
-    pub(super) async fn push(&mut self, key: &str, item: u64) -> Result<OperationSuccess, OperationFailure> {
+    pub(super) async fn push(&mut self, key: &str, item: u64) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         let [len] = self.send_pipeline([&["RPUSH", key, &item.to_string()]]).await?;
         let OwnedFrame::Integer(len) = len else { return Err(classify_error_reply(len)) };
         Ok(self.success_with(HistoryValue::One(u64::try_from(len).unwrap_or(UNPARSABLE_VALUE))))
     }
 
-    pub(super) async fn read_list(&mut self, key: &str) -> Result<OperationSuccess, OperationFailure> {
+    pub(super) async fn read_list(&mut self, key: &str) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         let [items] = self.send_pipeline([&["LRANGE", key, "0", "-1"]]).await?;
         let OwnedFrame::Array(items) = items else { return Err(classify_error_reply(items)) };
         let items = items.into_iter().map(|it| Ok(parse_observed_value(it)?.map_or(UNPARSABLE_VALUE, |saw| saw.value)));
-        Ok(self.success_with(HistoryValue::Many(items.collect::<Result<_, OperationFailure>>()?)))
+        Ok(self.success_with(HistoryValue::Many(items.collect::<Result<_, WorkloadOpFailure>>()?)))
     }
 
-    pub(super) async fn pop(&mut self, key: &str) -> Result<OperationSuccess, OperationFailure> {
+    pub(super) async fn pop(&mut self, key: &str) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         let [item] = self.send_pipeline([&["LPOP", key]]).await?;
         self.popped_item_result(item)
     }
 
     /// The same, waiting for one. A timeout says that nothing was taken, not that the list was empty.
-    pub(super) async fn blocking_pop(&mut self, key: &str) -> Result<OperationSuccess, OperationFailure> {
+    pub(super) async fn blocking_pop(&mut self, key: &str) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         match self.send_pipeline([&["BLPOP", key, BLOCK_SECONDS]]).await? {
             [OwnedFrame::Array(mut pair)] if pair.len() == 2 => self.popped_item_result(pair.remove(1)),
             [OwnedFrame::Null] => {
                 let leader = Some(LeaderHintFromReply::At(self.address));
-                Err(OperationFailure {
+                Err(WorkloadOpFailure {
                     leader,
-                    ..OperationFailure::new(HistoryEventType::Fail, "no item came".to_owned())
+                    ..WorkloadOpFailure::new(HistoryEventType::Fail, "no item came".to_owned())
                 })
             }
             [other] => Err(classify_error_reply(other)),
         }
     }
 
-    fn popped_item_result(&self, item: OwnedFrame) -> Result<OperationSuccess, OperationFailure> {
+    fn popped_item_result(&self, item: OwnedFrame) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         Ok(self
             .success_with(parse_observed_value(item)?.map_or(HistoryValue::Null, |saw| HistoryValue::One(saw.value))))
     }
 
     /// Watches the key for the next transaction and verifies that it is unchanged. This never
     /// writes.
-    async fn watch_and_verify(&mut self, key: &str, expected: u64) -> Result<(), OperationFailure> {
-        let refused = |failure| OperationFailure { kind: HistoryEventType::Fail, ..failure };
+    async fn watch_and_verify(&mut self, key: &str, expected: u64) -> Result<(), WorkloadOpFailure> {
+        let refused = |failure| WorkloadOpFailure { kind: HistoryEventType::Fail, ..failure };
         let asked = self.send_pipeline([&["UNWATCH"], &["WATCH", key], &["GET", key]]).await;
         let [_, watched, value] = asked.map_err(refused)?;
         expect_ok(watched).map_err(refused)?;
         match parse_observed_value(value).map_err(refused)? {
             Some(saw) if saw.value == expected => Ok(()),
-            _ => Err(OperationFailure::new(HistoryEventType::Fail, "the key is not as it was seen".to_owned())),
+            _ => Err(WorkloadOpFailure::new(HistoryEventType::Fail, "the key is not as it was seen".to_owned())),
         }
     }
 
-    async fn exec_in_transaction(&mut self, command: &[&str]) -> Result<OwnedFrame, OperationFailure> {
+    async fn exec_in_transaction(&mut self, command: &[&str]) -> Result<OwnedFrame, WorkloadOpFailure> {
         match self.send_pipeline([&["MULTI"], command, &["EXEC"]]).await? {
             [.., OwnedFrame::Array(mut replies)] if replies.len() == 1 => Ok(replies.remove(0)),
-            [.., OwnedFrame::Null] => Err(OperationFailure::new(
+            [.., OwnedFrame::Null] => Err(WorkloadOpFailure::new(
                 HistoryEventType::Fail,
                 "the key has changed since it was watched".to_owned(),
             )),
@@ -174,16 +174,16 @@ impl WorkloadRedisConnection {
     async fn send_pipeline<const COUNT: usize>(
         &mut self,
         commands: [&[&str]; COUNT],
-    ) -> Result<[OwnedFrame; COUNT], OperationFailure> {
+    ) -> Result<[OwnedFrame; COUNT], WorkloadOpFailure> {
         let deadline = Instant::now() + self.timeout;
         let mut stream = match self.stream.take().filter(is_still_open) {
             Some(stream) => stream,
             None => match timeout_at(deadline, TcpStream::connect(self.address)).await {
                 Ok(Ok(stream)) => stream,
                 Ok(Err(error)) => {
-                    return Err(OperationFailure::new(HistoryEventType::Fail, format!("not sent: {}", error.kind())));
+                    return Err(WorkloadOpFailure::new(HistoryEventType::Fail, format!("not sent: {}", error.kind())));
                 }
-                Err(_) => return Err(OperationFailure::new(HistoryEventType::Fail, "not sent: timeout".to_owned())),
+                Err(_) => return Err(WorkloadOpFailure::new(HistoryEventType::Fail, "not sent: timeout".to_owned())),
             },
         };
         let request: String = commands.into_iter().map(encode_command).collect();
@@ -195,44 +195,45 @@ impl WorkloadRedisConnection {
             Ok(Err(error)) => error.kind().to_string(),
             Err(_) => "timeout".to_owned(),
         };
-        Err(OperationFailure::new(HistoryEventType::Info, format!("no answer: {why}")))
+        Err(WorkloadOpFailure::new(HistoryEventType::Info, format!("no answer: {why}")))
     }
 
-    fn success_with(&self, value: HistoryValue) -> OperationSuccess {
+    fn success_with(&self, value: HistoryValue) -> WorkloadOpSuccess {
         // Every answer is linearizable, and says no more of where it comes from.
-        let payload = EventPayload { value, mode: Some(ReadMode::Linearizable), ..EventPayload::default() };
-        OperationSuccess { payload, leader: Some(LeaderHintFromReply::At(self.address)), observed: None }
+        let payload =
+            HistoryEventPayload { value, mode: Some(ReadMode::Linearizable), ..HistoryEventPayload::default() };
+        WorkloadOpSuccess { payload, leader: Some(LeaderHintFromReply::At(self.address)), observed: None }
     }
 }
 
 /// Parses a value; foreign data becomes one that nobody wrote.
-fn parse_observed_value(reply: OwnedFrame) -> Result<Option<ObservedValue>, OperationFailure> {
+fn parse_observed_value(reply: OwnedFrame) -> Result<Option<ObservedValue>, WorkloadOpFailure> {
     if let OwnedFrame::BulkString(bytes) = &reply {
         return Ok(Some(ObservedValue { value: parse_value(bytes), etag: String::new(), revision: None }));
     }
     if reply == OwnedFrame::Null { Ok(None) } else { Err(classify_error_reply(reply)) }
 }
 
-fn expect_ok(reply: OwnedFrame) -> Result<(), OperationFailure> {
+fn expect_ok(reply: OwnedFrame) -> Result<(), WorkloadOpFailure> {
     let is_ok = matches!(&reply, OwnedFrame::SimpleString(text) if text == b"OK");
     if is_ok { Ok(()) } else { Err(classify_error_reply(reply)) }
 }
 
-fn classify_error_reply(reply: OwnedFrame) -> OperationFailure {
+fn classify_error_reply(reply: OwnedFrame) -> WorkloadOpFailure {
     let OwnedFrame::Error(text) = reply else {
-        return OperationFailure::new(HistoryEventType::Info, format!("strange: {reply:?}"));
+        return WorkloadOpFailure::new(HistoryEventType::Info, format!("strange: {reply:?}"));
     };
     let mut args = text.split(' ');
     let name = args.next().unwrap_or_default();
     if !NOT_APPLIED_PREFIXES.contains(&name) {
-        return OperationFailure::new(HistoryEventType::Info, text);
+        return WorkloadOpFailure::new(HistoryEventType::Info, text);
     }
     // MOVED, the slot, and who leads it.
     let leader = args.nth(1).filter(|_| name == "MOVED").and_then(|it| it.parse().ok());
     let why = if name == "MOVED" { name.to_owned() } else { text.clone() };
-    OperationFailure {
+    WorkloadOpFailure {
         leader: leader.map(LeaderHintFromReply::At),
-        ..OperationFailure::new(HistoryEventType::Fail, why)
+        ..WorkloadOpFailure::new(HistoryEventType::Fail, why)
     }
 }
 
@@ -270,7 +271,7 @@ mod tests {
     use super::*;
 
     /// What a client makes of these answers, after which the connection is closed.
-    async fn increment_with_reply(reply: &'static str) -> Result<OperationSuccess, OperationFailure> {
+    async fn increment_with_reply(reply: &'static str) -> Result<WorkloadOpSuccess, WorkloadOpFailure> {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("it listens");
         let mut connection = WorkloadRedisConnection::new(address, Duration::from_secs(5));
@@ -283,7 +284,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn errors_are_classified_as_fail_or_info() {
+    async fn redis_errors_are_classified_as_fail_or_info() {
         let done = increment_with_reply(":7\r\n").await.expect("it was done");
         assert_eq!(done.payload.value, HistoryValue::One(7));
         let moved = increment_with_reply("-MOVED 7 127.0.0.1:7602\r\n").await.expect_err("elsewhere");

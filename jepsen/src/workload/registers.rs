@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn action_weights_sum_to_100() {
+    fn register_workload_action_weights_sum_to_100() {
         for workload in [WorkloadKind::Register, WorkloadKind::Cas, WorkloadKind::Counter, WorkloadKind::Ttl] {
             let shares = action_weights(workload).iter().map(|(_, share)| share);
             assert_eq!(shares.sum::<u32>(), 100, "{workload:?}");

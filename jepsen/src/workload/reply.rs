@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::history::{EventPayload, HistoryEventType};
+use crate::history::{HistoryEventPayload, HistoryEventType};
 
 /// A sentinel for unparsable values. No client writes it, so checkers report it.
 pub(super) const UNPARSABLE_VALUE: u64 = u64::MAX;
@@ -32,8 +32,8 @@ pub(super) enum LeaderHintFromReply {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct OperationSuccess {
-    pub(super) payload: EventPayload,
+pub(super) struct WorkloadOpSuccess {
+    pub(super) payload: HistoryEventPayload,
     pub(super) leader: Option<LeaderHintFromReply>,
     /// The current value, if any.
     pub(super) observed: Option<ObservedValue>,
@@ -41,17 +41,17 @@ pub(super) struct OperationSuccess {
 
 /// Why an operation was not done, or may not have been.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct OperationFailure {
+pub(super) struct WorkloadOpFailure {
     /// [`HistoryEventType::Fail`]: certainly nothing was applied. [`HistoryEventType::Info`]: a write may have been, or may be yet.
     pub(super) kind: HistoryEventType,
     /// A short reason, the same for all failures of a kind.
     pub(super) why: String,
     pub(super) leader: Option<LeaderHintFromReply>,
     /// The key's actual state, if a condition failed.
-    pub(super) current: Option<EventPayload>,
+    pub(super) current: Option<HistoryEventPayload>,
 }
 
-impl OperationFailure {
+impl WorkloadOpFailure {
     pub(super) fn new(kind: HistoryEventType, why: String) -> Self {
         Self { kind, why, leader: None, current: None }
     }

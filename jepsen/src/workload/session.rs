@@ -9,14 +9,14 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::history::{
-    Completion, EventPayload, HistoryEventType, HistoryValue, Invocation, OperationFunction, PendingInvocation,
+    Completion, HistoryEventPayload, HistoryEventType, HistoryValue, Invocation, JepsenOpFunction, PendingInvocation,
     ReadMode,
 };
 use crate::workload::connection::WorkloadConnection;
 use crate::workload::reply::{
-    LeaderHintFromReply, ObservedValue, OperationFailure, OperationSuccess, WritePrecondition,
+    LeaderHintFromReply, ObservedValue, WorkloadOpFailure, WorkloadOpSuccess, WritePrecondition,
 };
-use crate::workload::{TestMachine, WorkloadContext, WorkloadProtocol, redis};
+use crate::workload::{JepsenNodeEndpoints, WorkloadContext, WorkloadProtocol, redis};
 
 /// Timeouts of requests. Clients take them in turn.
 const TIMEOUTS_MS: [u64; 4] = [200, 300, 400, 500];
@@ -33,11 +33,11 @@ pub(super) struct WorkloadClient {
     process: u64,
     /// One to each machine.
     connections: Vec<WorkloadConnection>,
-    route: NodeSelection,
+    route: WorkloadNodeChoice,
 }
 
 #[derive(Clone, Debug)]
-enum NodeSelection {
+enum WorkloadNodeChoice {
     /// Any, which passes the request on.
     Any,
     Fixed(usize),
@@ -50,11 +50,11 @@ impl WorkloadClient {
     /// Returns the client with this number. The three routes are assigned round-robin.
     pub(super) fn new(shared: &Arc<WorkloadContext>, number: usize) -> Self {
         let route = match number % 3 {
-            0 => NodeSelection::Any,
-            1 => NodeSelection::Fixed(number / 3 % shared.machines.len()),
+            0 => WorkloadNodeChoice::Any,
+            1 => WorkloadNodeChoice::Fixed(number / 3 % shared.machines.len()),
             // Where one node is known there is no choice.
-            _ if shared.machines.len() < 2 => NodeSelection::Any,
-            _ => NodeSelection::Leader(BTreeMap::new()),
+            _ if shared.machines.len() < 2 => WorkloadNodeChoice::Any,
+            _ => WorkloadNodeChoice::Leader(BTreeMap::new()),
         };
         let timeout = Duration::from_millis(TIMEOUTS_MS[number % TIMEOUTS_MS.len()]);
         Self::with_route(shared, number, route, timeout)
@@ -62,12 +62,12 @@ impl WorkloadClient {
 
     /// Returns a client for one node, with a long timeout.
     pub(super) fn for_final_reads(shared: &Arc<WorkloadContext>, number: usize, machine: usize) -> Self {
-        Self::with_route(shared, number, NodeSelection::Fixed(machine), super::FINAL_READ_TIMEOUT)
+        Self::with_route(shared, number, WorkloadNodeChoice::Fixed(machine), super::FINAL_READ_TIMEOUT)
     }
 
-    fn with_route(shared: &Arc<WorkloadContext>, number: usize, route: NodeSelection, timeout: Duration) -> Self {
-        let routes_itself = matches!(route, NodeSelection::Leader(_));
-        let connect = |machine: &TestMachine| match (shared.protocol, machine.redis) {
+    fn with_route(shared: &Arc<WorkloadContext>, number: usize, route: WorkloadNodeChoice, timeout: Duration) -> Self {
+        let routes_itself = matches!(route, WorkloadNodeChoice::Leader(_));
+        let connect = |machine: &JepsenNodeEndpoints| match (shared.protocol, machine.redis) {
             (WorkloadProtocol::Redis, Some(ports)) => {
                 let address = if routes_itself { ports.cluster } else { ports.any };
                 WorkloadConnection::Redis(redis::WorkloadRedisConnection::new(address, timeout))
@@ -90,7 +90,7 @@ impl WorkloadClient {
 
     /// Returns whether it may list keys, which needs forwarding because a page spans all shards.
     pub(super) fn may_list_keys(&self) -> bool {
-        !matches!(self.route, NodeSelection::Leader(_)) && self.shared.protocol == WorkloadProtocol::Http
+        !matches!(self.route, WorkloadNodeChoice::Leader(_)) && self.shared.protocol == WorkloadProtocol::Http
     }
 
     pub(super) fn choose_key(&mut self) -> String {
@@ -114,16 +114,16 @@ impl WorkloadClient {
     pub(super) async fn read(&mut self, key: &str, mode: ReadMode) -> Result<Option<ObservedValue>, HistoryEventType> {
         let is_http = self.shared.protocol == WorkloadProtocol::Http;
         let mode = if is_http { mode } else { ReadMode::Linearizable };
-        let asked = EventPayload { mode: Some(mode), ..EventPayload::default() };
-        let (machine, begun) = self.begin_operation(self.invocation(OperationFunction::Read, key, asked));
+        let asked = HistoryEventPayload { mode: Some(mode), ..HistoryEventPayload::default() };
+        let (machine, begun) = self.begin_operation(self.invocation(JepsenOpFunction::Read, key, asked));
         let read = self.connections[machine].get(key, mode).await;
         self.complete_operation(begun, key, read, false).await
     }
 
     /// Stores a value, with an optional ttl.
     pub(super) async fn write(&mut self, key: &str, value: u64, ttl_ms: Option<u64>) -> HistoryEventType {
-        let asked = EventPayload { value: HistoryValue::One(value), ttl_ms, ..EventPayload::default() };
-        let call = self.invocation(OperationFunction::Write, key, asked);
+        let asked = HistoryEventPayload { value: HistoryValue::One(value), ttl_ms, ..HistoryEventPayload::default() };
+        let call = self.invocation(JepsenOpFunction::Write, key, asked);
         self.put_and_record(call, key, value, WritePrecondition::None).await.err().unwrap_or(HistoryEventType::Ok)
     }
 
@@ -136,14 +136,14 @@ impl WorkloadClient {
     ) -> Result<Option<ObservedValue>, HistoryEventType> {
         let pair = HistoryValue::Pair(saw.as_ref().map(|saw| saw.value), value);
         let revision = saw.as_ref().and_then(|saw| saw.revision);
-        let asked = EventPayload { value: pair, revision, ..EventPayload::default() };
-        let call = self.invocation(OperationFunction::Cas, key, asked);
+        let asked = HistoryEventPayload { value: pair, revision, ..HistoryEventPayload::default() };
+        let call = self.invocation(JepsenOpFunction::Cas, key, asked);
         self.put_and_record(call, key, value, saw.map_or(WritePrecondition::Absent, WritePrecondition::Unchanged)).await
     }
 
     pub(super) async fn add_set_element(&mut self, key: &str, element: u64) -> HistoryEventType {
-        let asked = EventPayload { value: HistoryValue::One(element), ..EventPayload::default() };
-        let call = self.invocation(OperationFunction::Add, key, asked);
+        let asked = HistoryEventPayload { value: HistoryValue::One(element), ..HistoryEventPayload::default() };
+        let call = self.invocation(JepsenOpFunction::Add, key, asked);
         self.put_and_record(call, key, element, WritePrecondition::None).await.err().unwrap_or(HistoryEventType::Ok)
     }
 
@@ -166,28 +166,28 @@ impl WorkloadClient {
 
     pub(super) async fn delete(&mut self, key: &str) {
         let (machine, begun) =
-            self.begin_operation(self.invocation(OperationFunction::Delete, key, EventPayload::default()));
+            self.begin_operation(self.invocation(JepsenOpFunction::Delete, key, HistoryEventPayload::default()));
         let deleted = self.connections[machine].delete(key).await;
         drop(self.complete_operation(begun, key, deleted, true).await);
     }
 
     pub(super) async fn increment(&mut self, key: &str) {
         let (machine, begun) =
-            self.begin_operation(self.invocation(OperationFunction::Increment, key, EventPayload::default()));
+            self.begin_operation(self.invocation(JepsenOpFunction::Increment, key, HistoryEventPayload::default()));
         let counted = self.connections[machine].increment(key).await;
         drop(self.complete_operation(begun, key, counted, true).await);
     }
 
     pub(super) async fn read_counter(&mut self, key: &str) -> Result<Option<ObservedValue>, HistoryEventType> {
         let mode = ReadMode::Linearizable;
-        let asked = EventPayload { mode: Some(mode), ..EventPayload::default() };
-        let (machine, begun) = self.begin_operation(self.invocation(OperationFunction::Count, key, asked));
+        let asked = HistoryEventPayload { mode: Some(mode), ..HistoryEventPayload::default() };
+        let (machine, begun) = self.begin_operation(self.invocation(JepsenOpFunction::Count, key, asked));
         let read = self.connections[machine].get(key, mode).await;
         self.complete_operation(begun, key, read, false).await
     }
 
     /// `key`: empty for what is done to none.
-    pub(super) fn invocation(&self, function: OperationFunction, key: &str, request: EventPayload) -> Invocation {
+    pub(super) fn invocation(&self, function: JepsenOpFunction, key: &str, request: HistoryEventPayload) -> Invocation {
         let key = Some(key.to_owned()).filter(|key| !key.is_empty());
         Invocation { process: self.process, function, key, request }
     }
@@ -199,13 +199,13 @@ impl WorkloadClient {
     /// Chooses a machine, and records the invocation.
     pub(super) fn begin_operation(&mut self, mut call: Invocation) -> (usize, PendingInvocation) {
         let machine = match &self.route {
-            NodeSelection::Fixed(machine) => Some(*machine),
-            NodeSelection::Any => None,
-            NodeSelection::Leader(leaders) => {
-                let reads_anywhere = call.function == OperationFunction::Read && self.random.random_bool(0.5);
+            WorkloadNodeChoice::Fixed(machine) => Some(*machine),
+            WorkloadNodeChoice::Any => None,
+            WorkloadNodeChoice::Leader(leaders) => {
+                let reads_anywhere = call.function == JepsenOpFunction::Read && self.random.random_bool(0.5);
                 let leader = call.key.as_ref().filter(|_| !reads_anywhere);
                 let leader = leader.and_then(|key| leaders.get(key));
-                let leads = |machine: &TestMachine| machine.node_id().as_ref() == leader;
+                let leads = |machine: &JepsenNodeEndpoints| machine.node_id().as_ref() == leader;
                 leader.and_then(|_| self.shared.machines.iter().position(leads))
             }
         };
@@ -233,13 +233,13 @@ impl WorkloadClient {
         &mut self,
         begun: PendingInvocation,
         key: &str,
-        said: Result<OperationSuccess, OperationFailure>,
+        said: Result<WorkloadOpSuccess, WorkloadOpFailure>,
         mutates: bool,
     ) -> Result<Option<ObservedValue>, HistoryEventType> {
         self.update_leader(key, said.as_ref().map_or_else(|failure| failure.leader, |reply| reply.leader));
         let (recorder, counts) = (&self.shared.recorder, &self.shared.counts);
-        let OperationFailure { kind, why, current, .. } = match said {
-            Ok(OperationSuccess { mut payload, observed, .. }) => {
+        let WorkloadOpFailure { kind, why, current, .. } = match said {
+            Ok(WorkloadOpSuccess { mut payload, observed, .. }) => {
                 if self.shared.protocol == WorkloadProtocol::Redis && !key.is_empty() {
                     payload.shard = Some(self.shared.keys.shard_of_key(key));
                 }
@@ -268,14 +268,14 @@ impl WorkloadClient {
     }
 
     /// Records that a condition did not hold, and what there is instead.
-    pub(super) fn record_failed_condition(&self, begun: PendingInvocation, why: String, current: EventPayload) {
+    pub(super) fn record_failed_condition(&self, begun: PendingInvocation, why: String, current: HistoryEventPayload) {
         self.shared.recorder.complete(begun, Completion::Refused(why, current));
         self.shared.counts.fail.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Updates a key's leader from a response or a redirect, and forgets it after a timeout.
     fn update_leader(&mut self, key: &str, leader: Option<LeaderHintFromReply>) {
-        let NodeSelection::Leader(leaders) = &mut self.route else { return };
+        let WorkloadNodeChoice::Leader(leaders) = &mut self.route else { return };
         if CACHED_LEADERS_MAX <= leaders.len() {
             leaders.clear();
         }
@@ -283,8 +283,8 @@ impl WorkloadClient {
             Some(LeaderHintFromReply::Node(node)) => Some(node),
             Some(LeaderHintFromReply::At(address)) => {
                 let mut machines = self.shared.machines.iter();
-                let is_it = |it: &&TestMachine| it.redis.is_some_and(|it| it.cluster == address);
-                machines.find(is_it).and_then(TestMachine::node_id)
+                let is_it = |it: &&JepsenNodeEndpoints| it.redis.is_some_and(|it| it.cluster == address);
+                machines.find(is_it).and_then(JepsenNodeEndpoints::node_id)
             }
             None => None,
         };

@@ -14,9 +14,10 @@ use steadfast_cli::client::list::Listing;
 use tokio::task::JoinSet;
 
 use crate::history::{
-    Completion, EventPayload, HistoryEventType, HistoryValue, Invocation, ListPageInfo, OperationFunction, ReadMode,
+    Completion, HistoryEventPayload, HistoryEventType, HistoryKeyPageInfo, HistoryValue, Invocation, JepsenOpFunction,
+    ReadMode,
 };
-use crate::workload::reply::{OperationSuccess, UNPARSABLE_VALUE, parse_value};
+use crate::workload::reply::{UNPARSABLE_VALUE, WorkloadOpSuccess, parse_value};
 use crate::workload::session::WorkloadClient;
 use crate::workload::{FINAL_READ_ATTEMPTS, FINAL_READERS, WorkloadContext};
 
@@ -81,8 +82,8 @@ pub(super) async fn read_whole_set(shared: &Arc<WorkloadContext>) {
 async fn read_set_by_key(shared: &Arc<WorkloadContext>, machine: usize) {
     let elements = shared.values.load(Ordering::Relaxed);
     let (node, mode) = (shared.machines[machine].node_id(), Some(ReadMode::Linearizable));
-    let (process, function) = (shared.next_process(), OperationFunction::ReadAll);
-    let request = EventPayload { mode, node, ..EventPayload::default() };
+    let (process, function) = (shared.next_process(), JepsenOpFunction::ReadAll);
+    let request = HistoryEventPayload { mode, node, ..HistoryEventPayload::default() };
     let begun = shared.recorder.invoke(Invocation { process, function, key: None, request });
     let mut readers = JoinSet::new();
     for reader in 0..FINAL_READERS as u64 {
@@ -101,7 +102,7 @@ async fn read_set_by_key(shared: &Arc<WorkloadContext>, machine: usize) {
         Ok(parts) => {
             let elements: BTreeSet<_> = parts.into_iter().flatten().collect();
             let value = HistoryValue::Many(elements.into_iter().collect());
-            Completion::Ok(EventPayload { value, mode, node, ..EventPayload::default() })
+            Completion::Ok(HistoryEventPayload { value, mode, node, ..HistoryEventPayload::default() })
         }
         Err(why) => Completion::Fail(why),
     };
@@ -120,8 +121,8 @@ impl WorkloadClient {
         let prefix = self.shared.prefix.clone().into_bytes();
         let listing = Listing { prefix, values: true, limit: Some(limit) };
         let mode = Some(ReadMode::Linearizable);
-        let asked = EventPayload { value: after, mode, ..EventPayload::default() };
-        let (machine, begun) = self.begin_operation(self.invocation(OperationFunction::List, "", asked));
+        let asked = HistoryEventPayload { value: after, mode, ..HistoryEventPayload::default() };
+        let (machine, begun) = self.begin_operation(self.invocation(JepsenOpFunction::List, "", asked));
         let read = self.connection(machine).http_client().list(&listing, cursor).await;
         let elements: Vec<_> = read.iter().flat_map(|page| &page.items).collect();
         let elements: Vec<_> = elements.into_iter().map(|item| self.element_of_item(item)).collect();
@@ -129,9 +130,14 @@ impl WorkloadClient {
         let last = elements.last().copied();
         let reply = read.map_err(Into::into).map(|page| {
             let shards = page.shards.iter().map(|it| (it.shard, it.applied.0)).collect();
-            let page = Some(ListPageInfo { more: page.cursor.is_some(), shards });
-            let payload = EventPayload { value: HistoryValue::Many(elements), mode, page, ..EventPayload::default() };
-            OperationSuccess { payload, ..OperationSuccess::default() }
+            let page = Some(HistoryKeyPageInfo { more: page.cursor.is_some(), shards });
+            let payload = HistoryEventPayload {
+                value: HistoryValue::Many(elements),
+                mode,
+                page,
+                ..HistoryEventPayload::default()
+            };
+            WorkloadOpSuccess { payload, ..WorkloadOpSuccess::default() }
         });
         self.complete_operation(begun, "", reply, false).await.map(|_| (last, next))
     }
@@ -167,7 +173,7 @@ mod tests {
 
     use super::*;
     use crate::history::{HistoryRecorder, OperationHistory, read_history_file};
-    use crate::workload::{RotatingKeyPool, TestMachine};
+    use crate::workload::{JepsenNodeEndpoints, RotatingKeyPool};
 
     /// Answers each request by its first line, with a status and a body.
     async fn serve_mock_http(listener: TcpListener, response: fn(&str) -> (u16, &'static str)) {
@@ -195,7 +201,7 @@ mod tests {
         let recorder = Arc::new(HistoryRecorder::create(&path).expect("a new file"));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let at = listener.local_addr().expect("it is bound");
-        let nodes = vec![TestMachine::new(Some(1), format!("http://{at}"))];
+        let nodes = vec![JepsenNodeEndpoints::new(Some(1), format!("http://{at}"))];
         let keys = RotatingKeyPool::new(1, 1, 1);
         let shared = Arc::new(WorkloadContext::new(Arc::clone(&recorder), nodes, "r".to_owned(), 1, keys));
         shared.values.store(3, Ordering::Relaxed);
@@ -212,7 +218,7 @@ mod tests {
 "outcome":"not_applied","retry":"safe","hint":"x"}"#;
 
     #[tokio::test]
-    async fn final_read_pages_through_the_whole_set() {
+    async fn set_workloads_final_read_pages_through_the_whole_set() {
         let history = final_read_history(|line| {
             // A key that does not hold its element, and the end.
             let first = r#"{"items":[{"key":"r1.0","value":"1","revision":"7"}],"cursor":"c",
@@ -227,8 +233,8 @@ mod tests {
             (it.function, it.value.clone(), response.value.clone(), more)
         });
         let expected = [
-            (OperationFunction::List, HistoryValue::Null, HistoryValue::Many(vec![1]), true),
-            (OperationFunction::List, HistoryValue::One(1), HistoryValue::Many(vec![u64::MAX]), false),
+            (JepsenOpFunction::List, HistoryValue::Null, HistoryValue::Many(vec![1]), true),
+            (JepsenOpFunction::List, HistoryValue::One(1), HistoryValue::Many(vec![u64::MAX]), false),
         ];
         assert_eq!(told.collect::<Vec<_>>(), expected);
         let shards = history.operations[0].ok_payload().and_then(|it| it.page.clone());
@@ -236,7 +242,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn final_read_falls_back_to_gets_if_listing_fails() {
+    async fn set_workloads_final_read_falls_back_to_gets_if_listing_fails() {
         let history = final_read_history(|line| {
             if line.contains("/v1/kv?prefix64=") {
                 return (503, NO_LEADER);
@@ -252,11 +258,11 @@ mod tests {
             }
         });
         let history = history.await;
-        let pages: Vec<_> = history.operations.iter().filter(|it| it.function == OperationFunction::List).collect();
+        let pages: Vec<_> = history.operations.iter().filter(|it| it.function == JepsenOpFunction::List).collect();
         assert_eq!(pages.len(), FINAL_READ_ATTEMPTS);
         assert!(pages.iter().all(|it| it.error() == Some("503 no-leader")), "{pages:?}");
         let last = history.operations.last().expect("there is one");
-        assert_eq!(last.function, OperationFunction::ReadAll);
+        assert_eq!(last.function, JepsenOpFunction::ReadAll);
         assert_eq!(last.ok_payload().map(|it| it.value.clone()), Some(HistoryValue::Many(vec![2])));
     }
 }

@@ -10,7 +10,7 @@ use crate::limits;
 use crate::types::{NodeId, Slot};
 
 /// An encoding of `T` other than its default.
-pub trait FieldFormat<T> {
+pub trait CustomFieldCodec<T> {
     fn put(&self, value: &T, out: &mut impl ByteSink);
     /// Reads a value from the front of `input`.
     fn get(&self, input: &mut impl ByteSource) -> Result<T, DecodeError>;
@@ -24,9 +24,9 @@ pub trait FieldFormat<T> {
 
 /// A value, to be encoded in the format `F`.
 #[derive(Debug)]
-pub struct WithFormat<'a, F, T>(pub F, pub &'a T);
+pub struct ValueWithCodec<'a, F, T>(pub F, pub &'a T);
 
-impl<T, F: FieldFormat<T>> Encode for WithFormat<'_, F, T> {
+impl<T, F: CustomFieldCodec<T>> Encode for ValueWithCodec<'_, F, T> {
     fn put(&self, out: &mut impl ByteSink) {
         self.0.put(self.1, out);
     }
@@ -34,7 +34,7 @@ impl<T, F: FieldFormat<T>> Encode for WithFormat<'_, F, T> {
 
 /// A count and that many items. Decoding refuses a count above the limit.
 #[derive(Clone, Copy, Debug)]
-pub enum ListFormat {
+pub enum LengthPrefixedListCodec {
     /// A `u16` count, its limit, and its name in errors.
     U16(usize, &'static str),
     /// The same with a `u32` count.
@@ -42,11 +42,11 @@ pub enum ListFormat {
 }
 
 /// A list with a `u32` count that only the input's length limits.
-pub const LIST32: ListFormat = ListFormat::U32(usize::MAX, "list");
+pub const LIST32: LengthPrefixedListCodec = LengthPrefixedListCodec::U32(usize::MAX, "list");
 /// A list with at most one item per node of a cluster.
-pub const NODES: ListFormat = ListFormat::U16(limits::NODES_MAX, "number of nodes");
+pub const NODES: LengthPrefixedListCodec = LengthPrefixedListCodec::U16(limits::NODES_MAX, "number of nodes");
 
-impl ListFormat {
+impl LengthPrefixedListCodec {
     /// Reads the count.
     #[inline]
     pub fn decode_len(self, input: &mut impl ByteSource) -> Result<usize, DecodeError> {
@@ -57,7 +57,7 @@ impl ListFormat {
     }
 }
 
-impl<T: Encode + Decode> FieldFormat<Vec<T>> for ListFormat {
+impl<T: Encode + Decode> CustomFieldCodec<Vec<T>> for LengthPrefixedListCodec {
     #[inline]
     fn put(&self, items: &Vec<T>, out: &mut impl ByteSink) {
         match self {
@@ -75,9 +75,9 @@ impl<T: Encode + Decode> FieldFormat<Vec<T>> for ListFormat {
 
 /// A list, a condition that it must meet in both directions, and the condition's name in errors.
 #[derive(Debug)]
-pub struct CheckedListFormat<T>(pub ListFormat, pub fn(&[T]) -> bool, pub &'static str);
+pub struct ValidatedListCodec<T>(pub LengthPrefixedListCodec, pub fn(&[T]) -> bool, pub &'static str);
 
-impl<T: Encode + Decode> FieldFormat<Vec<T>> for CheckedListFormat<T> {
+impl<T: Encode + Decode> CustomFieldCodec<Vec<T>> for ValidatedListCodec<T> {
     fn put(&self, items: &Vec<T>, out: &mut impl ByteSink) {
         out.require(|| self.1(items), self.2);
         self.0.put(items, out);
@@ -90,8 +90,8 @@ impl<T: Encode + Decode> FieldFormat<Vec<T>> for CheckedListFormat<T> {
 }
 
 /// Ranges of slots in canonical form: ascending, and neither empty nor adjacent.
-pub const SLOTS: CheckedListFormat<RangeInclusive<Slot>> = CheckedListFormat(
-    ListFormat::U16(usize::MAX, "list"),
+pub const SLOTS: ValidatedListCodec<RangeInclusive<Slot>> = ValidatedListCodec(
+    LengthPrefixedListCodec::U16(usize::MAX, "list"),
     |slots| {
         slots.iter().all(|range| range.start() <= range.end())
             && slots.is_sorted_by(|a, b| a.end().number() + 1 < b.start().number())
@@ -101,9 +101,9 @@ pub const SLOTS: CheckedListFormat<RangeInclusive<Slot>> = CheckedListFormat(
 
 /// A flag and, if it is set, a value in the given format.
 #[derive(Debug)]
-pub struct OptionFormat<F>(pub F);
+pub struct OptionalValueCodec<F>(pub F);
 
-impl<T, F: FieldFormat<T>> FieldFormat<Option<T>> for OptionFormat<F> {
+impl<T, F: CustomFieldCodec<T>> CustomFieldCodec<Option<T>> for OptionalValueCodec<F> {
     #[inline]
     fn put(&self, option: &Option<T>, out: &mut impl ByteSink) {
         option.is_some().put(out);
@@ -120,9 +120,9 @@ impl<T, F: FieldFormat<T>> FieldFormat<Option<T>> for OptionFormat<F> {
 
 /// A `T` that is encoded as a `W`: the conversions to `W` and back.
 #[derive(Debug)]
-pub struct ConvertedFormat<T, W>(pub fn(&T) -> W, pub fn(W) -> Result<T, DecodeError>);
+pub struct ConvertingCodec<T, W>(pub fn(&T) -> W, pub fn(W) -> Result<T, DecodeError>);
 
-impl<T, W: Encode + Decode> FieldFormat<T> for ConvertedFormat<T, W> {
+impl<T, W: Encode + Decode> CustomFieldCodec<T> for ConvertingCodec<T, W> {
     #[inline]
     fn put(&self, value: &T, out: &mut impl ByteSink) {
         self.0(value).put(out);
@@ -135,26 +135,26 @@ impl<T, W: Encode + Decode> FieldFormat<T> for ConvertedFormat<T, W> {
 }
 
 /// Whole milliseconds as a `u32`, saturating.
-pub const MILLIS32: ConvertedFormat<Duration, u32> = ConvertedFormat(
+pub const MILLIS32: ConvertingCodec<Duration, u32> = ConvertingCodec(
     |duration| u32::try_from(duration.as_millis()).unwrap_or(u32::MAX),
     |ms| Ok(Duration::from_millis(ms.into())),
 );
 
 /// Whole milliseconds as a `u64`, saturating.
-pub const MILLIS64: ConvertedFormat<Duration, u64> = ConvertedFormat(
+pub const MILLIS64: ConvertingCodec<Duration, u64> = ConvertingCodec(
     |duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX),
     |ms| Ok(Duration::from_millis(ms)),
 );
 
 /// A node id, or 0 for none.
-pub const NODE_OR_ZERO: ConvertedFormat<Option<NodeId>, u32> =
-    ConvertedFormat(|node| node.map_or(0, |node| node.0), |id| Ok((id != 0).then_some(NodeId(id))));
+pub const NODE_OR_ZERO: ConvertingCodec<Option<NodeId>, u32> =
+    ConvertingCodec(|node| node.map_or(0, |node| node.0), |id| Ok((id != 0).then_some(NodeId(id))));
 
 /// A byte string with a `u16` length.
 #[derive(Debug)]
-pub struct Bytes16Format;
+pub struct U16PrefixedBytesCodec;
 
-impl FieldFormat<Bytes> for Bytes16Format {
+impl CustomFieldCodec<Bytes> for U16PrefixedBytesCodec {
     fn put(&self, bytes: &Bytes, out: &mut impl ByteSink) {
         out.put_bytes16(bytes);
     }
@@ -167,9 +167,9 @@ impl FieldFormat<Bytes> for Bytes16Format {
 
 /// A text like any other, except that encoding cuts it to [`limits::TEXT_BYTES_MAX`] and does not panic.
 #[derive(Debug)]
-pub struct TruncatedTextFormat;
+pub struct TruncatingTextCodec;
 
-impl FieldFormat<String> for TruncatedTextFormat {
+impl CustomFieldCodec<String> for TruncatingTextCodec {
     fn put(&self, text: &String, out: &mut impl ByteSink) {
         out.put_bytes16(&text.as_bytes()[..text.floor_char_boundary(limits::TEXT_BYTES_MAX)]);
     }

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use super::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout};
 use crate::limits;
 use crate::types::{
-    BootNumber, ClusterId, DirectoryId, GroupId, Key, LeaderTerm, LogPosition, LogTime, MapEpoch, NodeId, OperationId,
-    ReleaseVersion, ReplicaId, ReplicaRole, Revision, ShardId, Slot, TtlMs, Value, Vote, WalSequence,
+    BootNumber, ClusterId, DirectoryId, GroupId, Key, LeaderTerm, LogPosition, LogTime, MembershipOperationId, NodeId,
+    ReleaseVersion, ReplicaId, ReplicaRole, Revision, ShardId, Slot, SlotMapEpoch, TtlMs, Value, Vote, WalSequence,
 };
 
 const _: () = assert!(limits::KEY_BYTES_MAX <= u16::MAX as usize);
@@ -176,10 +176,10 @@ encoding!(<T> for RangeInclusive<T>,
 layout!(struct BootNumber { 0 });
 layout!(struct ClusterId { 0 });
 layout!(struct DirectoryId { 0 });
-layout!(struct MapEpoch { 0 });
+layout!(struct SlotMapEpoch { 0 });
 layout!(struct LogTime { 0 });
 layout!(struct NodeId { 0 });
-layout!(struct OperationId { 0 });
+layout!(struct MembershipOperationId { 0 });
 layout!(struct ReplicaId { 0 });
 layout!(struct Revision { 0 });
 layout!(struct WalSequence { 0 });

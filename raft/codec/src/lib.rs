@@ -2,7 +2,7 @@
 //!
 //! A type with a byte representation implements [`Encode`] and [`Decode`], usually through one
 //! [`layout!`] that lists its fields in order. A field is encoded as its type says, unless the layout
-//! names another [`FieldFormat`] for it. `docs/formats.md` has the table of encodings.
+//! names another [`CustomFieldCodec`] for it. `docs/formats.md` has the table of encodings.
 //!
 //! # Invariants
 //!
@@ -25,8 +25,8 @@ pub mod types;
 mod tests;
 
 pub use self::formats::{
-    Bytes16Format, CheckedListFormat, ConvertedFormat, FieldFormat, LIST32, ListFormat, MILLIS32, MILLIS64,
-    NODE_OR_ZERO, NODES, OptionFormat, SLOTS, TruncatedTextFormat, WithFormat,
+    ConvertingCodec, CustomFieldCodec, LIST32, LengthPrefixedListCodec, MILLIS32, MILLIS64, NODE_OR_ZERO, NODES,
+    OptionalValueCodec, SLOTS, TruncatingTextCodec, U16PrefixedBytesCodec, ValidatedListCodec, ValueWithCodec,
 };
 
 /// Why bytes could not be decoded. Nothing was changed.

@@ -2,7 +2,7 @@
 
 /// Implements [`Encode`](super::Encode) and [`Decode`](super::Decode) for a type.
 ///
-/// Fields are encoded in the order listed. `field: format` uses a [`FieldFormat`](super::FieldFormat) in place
+/// Fields are encoded in the order listed. `field: format` uses a [`CustomFieldCodec`](super::CustomFieldCodec) in place
 /// of the encoding of the field's type. The string names the type in errors.
 ///
 /// ```text
@@ -89,7 +89,7 @@ macro_rules! layout {
         const _: () = {
             type This = $type;
 
-            impl $crate::FieldFormat<This> for $owner {
+            impl $crate::CustomFieldCodec<This> for $owner {
                 fn put(&self, $value: &This, $out: &mut impl $crate::ByteSink) {
                     $put
                 }
@@ -101,7 +101,7 @@ macro_rules! layout {
         };
     };
     (@put $out:ident, $value:expr) => { $crate::Encode::put($value, $out) };
-    (@put $out:ident, $value:expr, $format:expr) => { $crate::FieldFormat::put(&$format, $value, $out) };
+    (@put $out:ident, $value:expr, $format:expr) => { $crate::CustomFieldCodec::put(&$format, $value, $out) };
     (@get $input:ident, $field:tt) => { $input.read()? };
-    (@get $input:ident, $field:tt, $format:expr) => { $crate::FieldFormat::get(&$format, $input)? };
+    (@get $input:ident, $field:tt, $format:expr) => { $crate::CustomFieldCodec::get(&$format, $input)? };
 }

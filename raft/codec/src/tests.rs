@@ -14,11 +14,11 @@ enum SampleEnum {
 layout!(enum SampleEnum, "sample" {
     1 => Unit,
     2 => Tuple(number),
-    7 => Fields { list: ListFormat::U32(2, "number of items"), blob },
+    7 => Fields { list: LengthPrefixedListCodec::U32(2, "number of items"), blob },
 });
 
 #[test]
-fn layout_encodes_fields_in_the_order_listed() {
+fn codec_layout_encodes_fields_in_the_order_listed() {
     let fields = SampleEnum::Fields { blob: Bytes::from_static(b"x"), list: vec![9] };
     for (sample, golden) in [
         (SampleEnum::Unit, &[1][..]),
@@ -53,6 +53,6 @@ fn encoded_len_does_not_check_limits() {
 fn truncated_text_is_cut_at_a_char_boundary() {
     let start = "a".repeat(limits::TEXT_BYTES_MAX - 1);
     let mut out = BytesMut::new();
-    TruncatedTextFormat.put(&format!("{start}\u{e9}"), &mut out);
+    TruncatingTextCodec.put(&format!("{start}\u{e9}"), &mut out);
     assert_eq!(String::from_bytes(out), Ok(start));
 }

@@ -53,11 +53,11 @@ pub enum ReplicaRole {
 
 /// The version of a slot map. Grows with each change of ownership.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct MapEpoch(pub u64);
+pub struct SlotMapEpoch(pub u64);
 
 /// An operator's request, identified by the map version that started it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct OperationId(pub u64);
+pub struct MembershipOperationId(pub u64);
 
 /// A count of the mutations that a shard has applied, and the version of a key: the count right
 /// after the mutation that wrote it. Per key it only grows (invariant 11).
@@ -146,7 +146,7 @@ pub struct ReleaseVersion {
 impl ReleaseVersion {
     /// The oldest release whose data and nodes later ones must support.
     pub const FIRST: Self = Self { major: 0, minor: 1 };
-    /// The first that supports the operations of [`steadfast_state::commands`] in logs, and pub/sub channels.
+    /// The first that supports the operations of `steadfast_state::commands` in logs, and pub/sub channels.
     pub const V0_2: Self = Self { major: 0, minor: 2 };
     /// The first whose batches name their release, and whose transactions are undone by a limit.
     pub const V0_3: Self = Self { major: 0, minor: 3 };
@@ -324,13 +324,13 @@ impl fmt::Display for Slot {
     }
 }
 
-impl fmt::Display for MapEpoch {
+impl fmt::Display for SlotMapEpoch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0)
     }
 }
 
-impl fmt::Display for OperationId {
+impl fmt::Display for MembershipOperationId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0)
     }
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_non_empty_tag_is_hashed() {
+    fn slot_hash_uses_only_the_first_non_empty_hash_tag() {
         assert_eq!(Slot::for_key(&key("{user}.name")), Slot::for_key(&key("{user}.mail")));
         assert_eq!(Slot::for_key(&key("a{user}b{x}")), Slot::for_key(&key("{user}")));
         assert_ne!(Slot::for_key(&key("{}whole")), Slot::for_key(&key("{}other")));

@@ -338,7 +338,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_stops_within_a_string_at_the_memory_limit() {
+    fn lua_cjson_stops_within_a_string_at_the_memory_limit() {
         let LuaInterpreter { lua, running, .. } = &LuaInterpreter::new().expect("Lua starts");
         running.budget.set(CpuTimeBudget::new(Duration::from_secs(3_600)));
         let text = Value::String(lua.create_string(vec![0_u8; 1 << 20]).expect("it fits"));

@@ -34,7 +34,7 @@ use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, MultiValue, StdLib, T
 use rustix::time::{ClockId, clock_gettime};
 use sha1::{Digest, Sha1};
 use steadfast_codec::limits;
-use steadfast_state::commands::script::{NEEDS_FULL_RUN, NO_SCRIPT, ScriptInvocation, ScriptStage};
+use steadfast_state::commands::script::{NEEDS_FULL_RUN, NO_SCRIPT, ScriptInvocation, ScriptScratchKeyspace};
 use steadfast_state::context::SeededRng;
 use steadfast_state::entry::call::CallReply;
 use steadfast_state::failure::{Failure, FailureKind};
@@ -69,7 +69,10 @@ thread_local! {
 }
 
 /// Runs a script on this stage, and returns the stage with the result.
-pub fn run_script(script: &ScriptInvocation<'_>, mut stage: ScriptStage) -> (Result<CallReply, Failure>, ScriptStage) {
+pub fn run_script(
+    script: &ScriptInvocation<'_>,
+    mut stage: ScriptScratchKeyspace,
+) -> (Result<CallReply, Failure>, ScriptScratchKeyspace) {
     if script.is_hash {
         return (Err(NO_SCRIPT), stage);
     }
@@ -107,7 +110,7 @@ pub fn check_syntax(text: &[u8]) -> Result<(), Failure> {
 /// State shared by the functions that scripts call.
 #[derive(Debug)]
 struct ScriptRunState {
-    stage: RefCell<ScriptStage>,
+    stage: RefCell<ScriptScratchKeyspace>,
     budget: Cell<CpuTimeBudget>,
     is_timed_out: Cell<bool>,
     /// The error of the first other limit that it exceeded.
@@ -120,7 +123,7 @@ struct ScriptRunState {
 }
 
 impl ScriptRunState {
-    fn begin_script(&self, stage: ScriptStage) {
+    fn begin_script(&self, stage: ScriptScratchKeyspace) {
         self.rng.set(SeededRng::new(stage.seed()));
         let time = if stage.has_brief_time_limit() { limits::SCRIPT_BRIEF_TIME_MAX } else { limits::SCRIPT_TIME_MAX };
         self.stage.replace(stage);
@@ -255,8 +258,8 @@ impl LuaInterpreter {
     fn run_script(
         &mut self,
         script: &ScriptInvocation<'_>,
-        mut stage: ScriptStage,
-    ) -> (Result<CallReply, Failure>, ScriptStage) {
+        mut stage: ScriptScratchKeyspace,
+    ) -> (Result<CallReply, Failure>, ScriptScratchKeyspace) {
         let only_reads = match self.get_or_compile(script.text) {
             Ok(ready) => ready.is_read_only,
             Err(why) => return (Err(why), stage),

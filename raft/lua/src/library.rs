@@ -6,11 +6,11 @@
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::Value;
-use steadfast_state::commands::script::{ScriptInvocation, ScriptStage};
+use steadfast_state::commands::script::{ScriptInvocation, ScriptScratchKeyspace};
 use steadfast_state::entry::access::UserRights;
 use steadfast_state::entry::call::CallReply;
 use steadfast_state::entry::library::{FunctionLibrary, LibraryFunction};
-use steadfast_state::entry::request::BatchOptions;
+use steadfast_state::entry::request::BatchExecutionContext;
 use steadfast_state::failure::Failure;
 use steadfast_state::keyspace::Keyspace;
 
@@ -42,8 +42,8 @@ pub fn load_library(code: &Bytes) -> Result<(String, FunctionLibrary), Failure> 
     super::check_syntax(body)?;
     let text = &wrap_library_code(code, LIST_FUNCTIONS);
     let script = ScriptInvocation { text, is_hash: false, is_read_only: true, keys: &[], args: &[], operation: None };
-    let no_rights = BatchOptions { script_rights: Some(UserRights::default()), ..Default::default() };
-    let (listed, _) = super::run_script(&script, ScriptStage::new(Keyspace::default(), &no_rights));
+    let no_rights = BatchExecutionContext { script_rights: Some(UserRights::default()), ..Default::default() };
+    let (listed, _) = super::run_script(&script, ScriptScratchKeyspace::new(Keyspace::default(), &no_rights));
     let CallReply::List(listed) = listed? else { return Err("No functions registered".into()) };
     if listed.is_empty() || limits::LIBRARY_FUNCTIONS_MAX < listed.len() {
         return Err(if listed.is_empty() { "No functions registered" } else { "Too many functions registered" }.into());

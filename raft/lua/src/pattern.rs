@@ -21,8 +21,8 @@ const SPECIAL_CHARS: &[u8] = b"^$*+?.([%-";
 pub(super) fn register_pattern_natives(native: &Table, lua: &Lua, running: &Rc<ScriptRunState>) -> mlua::Result<()> {
     for (name, is_find) in [("find", true), ("match", false)] {
         let running = Rc::clone(running);
-        type FindArgs = (LuaString, LuaString, Option<i64>, Option<bool>);
-        let find = move |lua: &Lua, (text, pattern, from, is_plain): FindArgs| {
+        type LuaStringFindArgs = (LuaString, LuaString, Option<i64>, Option<bool>);
+        let find = move |lua: &Lua, (text, pattern, from, is_plain): LuaStringFindArgs| {
             let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
             let from = start_offset(from.unwrap_or(1), text.len());
             let has_special = truncate_at_nul(&pattern).iter().any(|byte| SPECIAL_CHARS.contains(byte));
@@ -86,11 +86,11 @@ fn truncate_at_nul(text: &[u8]) -> &[u8] {
 #[derive(Clone, Copy, Debug)]
 struct PatternCapture {
     first: usize,
-    end: CaptureEnd,
+    end: LuaCaptureEnd,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum CaptureEnd {
+enum LuaCaptureEnd {
     Open,
     At(usize),
     Position,
@@ -107,7 +107,7 @@ struct LuaPatternMatcher<'a> {
 }
 
 /// Where a match ends, if there is one.
-type MatchResult = mlua::Result<Option<usize>>;
+type LuaPatternMatchResult = mlua::Result<Option<usize>>;
 
 impl<'a> LuaPatternMatcher<'a> {
     fn new(lua: &'a Lua, running: &'a ScriptRunState, text: &'a [u8], pattern: &'a [u8]) -> Self {
@@ -136,9 +136,9 @@ impl<'a> LuaPatternMatcher<'a> {
             return Ok([part(first, end)?].into_iter().collect());
         }
         let captures = self.captures.iter().map(|capture| match capture.end {
-            CaptureEnd::At(end) => part(capture.first, end),
-            CaptureEnd::Position => Ok(Value::Number((capture.first + 1) as f64)),
-            CaptureEnd::Open => Err(self.pattern_error("unfinished capture")),
+            LuaCaptureEnd::At(end) => part(capture.first, end),
+            LuaCaptureEnd::Position => Ok(Value::Number((capture.first + 1) as f64)),
+            LuaCaptureEnd::Open => Err(self.pattern_error("unfinished capture")),
         });
         captures.collect()
     }
@@ -163,7 +163,7 @@ impl<'a> LuaPatternMatcher<'a> {
     }
 
     /// Matches the text from `s` on with the pattern from `p` on.
-    fn try_match(&mut self, s: usize, p: usize) -> MatchResult {
+    fn try_match(&mut self, s: usize, p: usize) -> LuaPatternMatchResult {
         if self.depth == DEPTH_MAX {
             return Err(self.pattern_error("pattern too complex"));
         }
@@ -173,13 +173,13 @@ impl<'a> LuaPatternMatcher<'a> {
         end
     }
 
-    fn match_items(&mut self, mut s: usize, mut p: usize) -> MatchResult {
+    fn match_items(&mut self, mut s: usize, mut p: usize) -> LuaPatternMatchResult {
         loop {
             self.charge_steps(1)?;
             match (self.pattern_byte(p), self.pattern_byte(p + 1)) {
                 (0, _) => return Ok(Some(s)),
-                (b'(', b')') => return self.open_capture(s, p + 2, CaptureEnd::Position),
-                (b'(', _) => return self.open_capture(s, p + 1, CaptureEnd::Open),
+                (b'(', b')') => return self.open_capture(s, p + 2, LuaCaptureEnd::Position),
+                (b'(', _) => return self.open_capture(s, p + 1, LuaCaptureEnd::Open),
                 (b')', _) => return self.close_capture(s, p + 1),
                 (b'$', 0) => return Ok((s == self.text.len()).then_some(s)),
                 (b'%', b'b') => {
@@ -224,7 +224,7 @@ impl<'a> LuaPatternMatcher<'a> {
         }
     }
 
-    fn match_greedy(&mut self, s: usize, p: usize, end: usize) -> MatchResult {
+    fn match_greedy(&mut self, s: usize, p: usize, end: usize) -> LuaPatternMatchResult {
         let mut last = s;
         while self.matches_item(last, p, end) {
             last += 1;
@@ -238,7 +238,7 @@ impl<'a> LuaPatternMatcher<'a> {
         Ok(None)
     }
 
-    fn match_lazy(&mut self, mut s: usize, p: usize, end: usize) -> MatchResult {
+    fn match_lazy(&mut self, mut s: usize, p: usize, end: usize) -> LuaPatternMatchResult {
         loop {
             if let Some(matched) = self.try_match(s, end + 1)? {
                 return Ok(Some(matched));
@@ -250,7 +250,7 @@ impl<'a> LuaPatternMatcher<'a> {
         }
     }
 
-    fn open_capture(&mut self, s: usize, p: usize, end: CaptureEnd) -> MatchResult {
+    fn open_capture(&mut self, s: usize, p: usize, end: LuaCaptureEnd) -> LuaPatternMatchResult {
         if self.captures.len() == CAPTURES_MAX {
             return Err(self.pattern_error("too many captures"));
         }
@@ -262,23 +262,23 @@ impl<'a> LuaPatternMatcher<'a> {
         Ok(matched)
     }
 
-    fn close_capture(&mut self, s: usize, p: usize) -> MatchResult {
-        let open = self.captures.iter().rposition(|capture| matches!(capture.end, CaptureEnd::Open));
+    fn close_capture(&mut self, s: usize, p: usize) -> LuaPatternMatchResult {
+        let open = self.captures.iter().rposition(|capture| matches!(capture.end, LuaCaptureEnd::Open));
         let open = open.ok_or_else(|| self.pattern_error("invalid pattern capture"))?;
-        self.captures[open].end = CaptureEnd::At(s);
+        self.captures[open].end = LuaCaptureEnd::At(s);
         let matched = self.try_match(s, p)?;
         if matched.is_none() {
-            self.captures[open].end = CaptureEnd::Open;
+            self.captures[open].end = LuaCaptureEnd::Open;
         }
         Ok(matched)
     }
 
-    fn match_back_reference(&mut self, s: usize, digit: u8) -> MatchResult {
+    fn match_back_reference(&mut self, s: usize, digit: u8) -> LuaPatternMatchResult {
         let capture = digit.checked_sub(b'1').and_then(|it| self.captures.get(usize::from(it)));
         let (first, end) = match capture.copied() {
-            Some(PatternCapture { first, end: CaptureEnd::At(end) }) => (first, end),
-            Some(PatternCapture { end: CaptureEnd::Position, .. }) => return Ok(None),
-            Some(PatternCapture { end: CaptureEnd::Open, .. }) | None => {
+            Some(PatternCapture { first, end: LuaCaptureEnd::At(end) }) => (first, end),
+            Some(PatternCapture { end: LuaCaptureEnd::Position, .. }) => return Ok(None),
+            Some(PatternCapture { end: LuaCaptureEnd::Open, .. }) | None => {
                 return Err(self.pattern_error("invalid capture index"));
             }
         };
@@ -288,7 +288,7 @@ impl<'a> LuaPatternMatcher<'a> {
     }
 
     /// Matches from one bracket to the one that closes it.
-    fn match_balanced(&mut self, s: usize, p: usize) -> MatchResult {
+    fn match_balanced(&mut self, s: usize, p: usize) -> LuaPatternMatchResult {
         let (opens, closes) = (self.pattern_byte(p), self.pattern_byte(p + 1));
         if opens == 0 || closes == 0 {
             return Err(self.pattern_error("unbalanced pattern"));

@@ -21,10 +21,10 @@ pub(super) fn create_struct_library(lua: &Lua) -> mlua::Result<Table> {
         for part in parse_format(lua, &format)? {
             bytes += part.padding_at(bytes);
             bytes += match part.kind {
-                StructFieldKind::Text => {
+                LuaStructPackFieldKind::Text => {
                     return Err(error_with_location(lua, "bad argument #1 to 'size' (variable-size format in 'size')"));
                 }
-                StructFieldKind::Fixed if part.bytes == 0 => {
+                LuaStructPackFieldKind::Fixed if part.bytes == 0 => {
                     return Err(error_with_location(
                         lua,
                         "bad argument #1 to 'size' (variable-length format in 'size')",
@@ -40,7 +40,7 @@ pub(super) fn create_struct_library(lua: &Lua) -> mlua::Result<Table> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum StructFieldKind {
+enum LuaStructPackFieldKind {
     Signed,
     Unsigned,
     Float,
@@ -52,25 +52,27 @@ enum StructFieldKind {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct StructField {
-    kind: StructFieldKind,
+struct LuaStructPackField {
+    kind: LuaStructPackFieldKind,
     bytes: usize,
     is_little_endian: bool,
     /// Numbers are aligned to their size, or to this.
     alignment: usize,
 }
 
-impl StructField {
+impl LuaStructPackField {
     /// Returns the padding needed before it at offset `at`.
     fn padding_at(&self, at: usize) -> usize {
-        let is_number =
-            matches!(self.kind, StructFieldKind::Signed | StructFieldKind::Unsigned | StructFieldKind::Float);
+        let is_number = matches!(
+            self.kind,
+            LuaStructPackFieldKind::Signed | LuaStructPackFieldKind::Unsigned | LuaStructPackFieldKind::Float
+        );
         let to = if is_number { self.bytes.min(self.alignment) } else { 1 };
         if to.is_power_of_two() { at.next_multiple_of(to) - at } else { 0 }
     }
 }
 
-fn parse_format(lua: &Lua, format: &LuaString) -> mlua::Result<Vec<StructField>> {
+fn parse_format(lua: &Lua, format: &LuaString) -> mlua::Result<Vec<LuaStructPackField>> {
     let format = format.as_bytes();
     let (mut is_little_endian, mut alignment, mut at) = (cfg!(target_endian = "little"), 1, 0);
     let mut parts = Vec::new();
@@ -96,19 +98,19 @@ fn parse_format(lua: &Lua, format: &LuaString) -> mlua::Result<Vec<StructField>>
                 continue;
             }
             b' ' => continue,
-            b'b' => (StructFieldKind::Signed, 1),
-            b'B' => (StructFieldKind::Unsigned, 1),
-            b'h' => (StructFieldKind::Signed, 2),
-            b'H' => (StructFieldKind::Unsigned, 2),
-            b'l' => (StructFieldKind::Signed, 8),
-            b'L' | b'T' => (StructFieldKind::Unsigned, 8),
-            b'i' => (StructFieldKind::Signed, count.unwrap_or(4)),
-            b'I' => (StructFieldKind::Unsigned, count.unwrap_or(4)),
-            b'f' => (StructFieldKind::Float, 4),
-            b'd' => (StructFieldKind::Float, 8),
-            b's' => (StructFieldKind::Text, 0),
-            b'c' => (StructFieldKind::Fixed, count.unwrap_or(1)),
-            b'x' => (StructFieldKind::Padding, 1),
+            b'b' => (LuaStructPackFieldKind::Signed, 1),
+            b'B' => (LuaStructPackFieldKind::Unsigned, 1),
+            b'h' => (LuaStructPackFieldKind::Signed, 2),
+            b'H' => (LuaStructPackFieldKind::Unsigned, 2),
+            b'l' => (LuaStructPackFieldKind::Signed, 8),
+            b'L' | b'T' => (LuaStructPackFieldKind::Unsigned, 8),
+            b'i' => (LuaStructPackFieldKind::Signed, count.unwrap_or(4)),
+            b'I' => (LuaStructPackFieldKind::Unsigned, count.unwrap_or(4)),
+            b'f' => (LuaStructPackFieldKind::Float, 4),
+            b'd' => (LuaStructPackFieldKind::Float, 8),
+            b's' => (LuaStructPackFieldKind::Text, 0),
+            b'c' => (LuaStructPackFieldKind::Fixed, count.unwrap_or(1)),
+            b'x' => (LuaStructPackFieldKind::Padding, 1),
             other => {
                 let why = format!("invalid format option '{}'", other.escape_ascii());
                 return Err(error_with_location(lua, &why));
@@ -117,7 +119,7 @@ fn parse_format(lua: &Lua, format: &LuaString) -> mlua::Result<Vec<StructField>>
         if matches!(letter, b'i' | b'I') && !(1..=32).contains(&bytes) {
             return Err(error_with_location(lua, &format!("integral size {bytes} is larger than limit of 32")));
         }
-        parts.push(StructField { kind, bytes, is_little_endian, alignment });
+        parts.push(LuaStructPackField { kind, bytes, is_little_endian, alignment });
     }
     Ok(parts)
 }
@@ -129,24 +131,24 @@ fn struct_pack(lua: &Lua, mut args: MultiValue) -> mlua::Result<LuaString> {
     let mut out = Vec::new();
     for part in parse_format(lua, &format)? {
         out.resize(out.len() + part.padding_at(out.len()), 0);
-        if part.kind == StructFieldKind::Padding {
+        if part.kind == LuaStructPackFieldKind::Padding {
             out.push(0);
             continue;
         }
         let arg = args.pop_front().ok_or_else(|| bad("no value"))?;
         let mut bytes = match part.kind {
-            StructFieldKind::Text | StructFieldKind::Fixed => {
+            LuaStructPackFieldKind::Text | LuaStructPackFieldKind::Fixed => {
                 let text = to_command_arg(&arg).ok_or_else(|| bad("string expected"))?;
                 let len = if part.bytes == 0 { text.len() } else { part.bytes };
                 out.extend(text.get(..len).ok_or_else(|| bad("string too short"))?);
-                out.extend((part.kind == StructFieldKind::Text).then_some(0));
+                out.extend((part.kind == LuaStructPackFieldKind::Text).then_some(0));
                 continue;
             }
             _ => {
                 let number = lua.coerce_number(arg)?.ok_or_else(|| bad("number expected"))?;
                 match (part.kind, part.bytes) {
-                    (StructFieldKind::Float, 4) => (number as f32).to_le_bytes().to_vec(),
-                    (StructFieldKind::Float, _) => number.to_le_bytes().to_vec(),
+                    (LuaStructPackFieldKind::Float, 4) => (number as f32).to_le_bytes().to_vec(),
+                    (LuaStructPackFieldKind::Float, _) => number.to_le_bytes().to_vec(),
                     _ => (number as i128).to_le_bytes().to_vec(),
                 }
             }
@@ -171,13 +173,13 @@ fn struct_unpack(lua: &Lua, (format, text, from): (LuaString, LuaString, Option<
         at += part.padding_at(at);
         let rest = text.get(at..).ok_or_else(short)?;
         let (len, skipped) = match part.kind {
-            StructFieldKind::Text => {
+            LuaStructPackFieldKind::Text => {
                 let end = rest.iter().position(|byte| *byte == 0);
                 let why = "unfinished string in data";
                 (end.ok_or_else(|| error_with_location(lua, why))?, 1)
             }
             // The preceding number is its length, and is not returned.
-            StructFieldKind::Fixed if part.bytes == 0 => {
+            LuaStructPackFieldKind::Fixed if part.bytes == 0 => {
                 let len = values.pop_back().and_then(|len| to_command_arg(&len));
                 let len = len.and_then(|len| str::from_utf8(&len).ok()?.parse().ok());
                 let why = "format `c0' needs a previous size";
@@ -192,14 +194,14 @@ fn struct_unpack(lua: &Lua, (format, text, from): (LuaString, LuaString, Option<
             number.reverse();
         }
         values.push_back(match part.kind {
-            StructFieldKind::Padding => continue,
-            StructFieldKind::Text | StructFieldKind::Fixed => Value::String(lua.create_string(bytes)?),
-            StructFieldKind::Float => Value::Number(match *number {
+            LuaStructPackFieldKind::Padding => continue,
+            LuaStructPackFieldKind::Text | LuaStructPackFieldKind::Fixed => Value::String(lua.create_string(bytes)?),
+            LuaStructPackFieldKind::Float => Value::Number(match *number {
                 [a, b, c, d] => f32::from_be_bytes([a, b, c, d]).into(),
                 _ => f64::from_be_bytes(number.try_into().ok().ok_or_else(short)?),
             }),
-            StructFieldKind::Signed | StructFieldKind::Unsigned => {
-                let is_negative = part.kind == StructFieldKind::Signed && 0x7f < number[0];
+            LuaStructPackFieldKind::Signed | LuaStructPackFieldKind::Unsigned => {
+                let is_negative = part.kind == LuaStructPackFieldKind::Signed && 0x7f < number[0];
                 let first = if is_negative { -1 } else { 0 };
                 Value::Number(number.iter().fold(first, |sum: i128, byte| sum << 8 | i128::from(*byte)) as f64)
             }

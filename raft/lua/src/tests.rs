@@ -1,10 +1,10 @@
 use proptest::prelude::*;
-use steadfast_codec::types::{LogTime, MapEpoch, Slot};
+use steadfast_codec::types::{LogTime, Slot, SlotMapEpoch};
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::call::{RedisCall, ScriptPublishedMessage, ScriptTimeLimit};
 use steadfast_state::entry::reply::CommandResult;
-use steadfast_state::entry::request::{BatchOptions, WriteRequest};
-use steadfast_state::entry::{CommandEntry, LogCommand};
+use steadfast_state::entry::request::{BatchExecutionContext, WriteRequest};
+use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
 use steadfast_state::machine::ShardStateMachine;
 
 use super::*;
@@ -12,8 +12,8 @@ use super::*;
 fn state_with_all_slots() -> ShardStateMachine {
     let all = [0, Slot::COUNT - 1].map(|number| Slot::new(number).expect("it is one"));
     let mut state = ShardStateMachine::default();
-    let own = LogCommand::OwnSlots { slots: vec![all[0]..=all[1]], epoch: MapEpoch(1) };
-    state.apply(&CommandEntry { stamp: LogTime(1_000), expired_max: 0, eviction: None, commands: vec![own] });
+    let own = LogCommand::OwnSlots { slots: vec![all[0]..=all[1]], epoch: SlotMapEpoch(1) };
+    state.apply(&CommandBatchLogEntry { stamp: LogTime(1_000), expired_max: 0, eviction: None, commands: vec![own] });
     state
 }
 
@@ -21,13 +21,14 @@ fn eval_command(text: &str, args: &[&str]) -> LogCommand {
     let (operation, _) = CommandSpec::by_name(b"EVAL").expect("it is listed");
     let args = [text].into_iter().chain(args.iter().copied());
     let args = args.map(|arg| Bytes::copy_from_slice(arg.as_bytes())).collect();
-    let options = BatchOptions { output_bytes_max: 1 << 22, visits_max: 1_000, seed: 7, ..Default::default() };
+    let options = BatchExecutionContext { output_bytes_max: 1 << 22, visits_max: 1_000, seed: 7, ..Default::default() };
     LogCommand::Write(WriteRequest::batch(Vec::new(), [RedisCall { operation, args }], options))
 }
 
 /// Applies a script as a shard does, on a replica that runs it and one that does not. Both must be the same then.
 fn apply_on_both_replicas(state: &mut ShardStateMachine, command: LogCommand) -> CallReply {
-    let entry = CommandEntry { stamp: LogTime(2_000), expired_max: 10, eviction: None, commands: vec![command] };
+    let entry =
+        CommandBatchLogEntry { stamp: LogTime(2_000), expired_max: 10, eviction: None, commands: vec![command] };
     let mut ahead = state.clone();
     let effects = ahead.run_scripts(entry, &mut run_script);
     let reply = state.apply(&effects.entry).replies.remove(0);
@@ -93,7 +94,7 @@ fn script_raised_errors_do_not_count_as_limit_errors() {
 }
 
 #[test]
-fn errors_include_script_and_line() {
+fn lua_errors_name_the_script_and_line() {
     let why = |text| match eval_reply(text) {
         CallReply::Failed(why) => why.to_string(),
         other => panic!("{other:?}"),
@@ -145,7 +146,7 @@ fn geosearchstore_in_a_script_stores_its_results() {
 
 /// The reply's receiver publishes them, by which time the script's effects are in the log.
 #[test]
-fn published_messages_are_returned_with_the_reply() {
+fn messages_published_by_a_script_are_returned_with_its_reply() {
     let (channel, payload) = (Bytes::from("c"), Bytes::from("m"));
     let message = ScriptPublishedMessage { is_sharded: false, channel, payload };
     let publishing = CallReply::WithMessages(Box::new(CallReply::Integer(5)), vec![message]);
@@ -396,7 +397,7 @@ proptest! {
 }
 
 #[test]
-fn exceeding_the_brief_time_limit_rolls_back_the_batch() {
+fn script_over_the_brief_time_limit_rolls_back_its_batch() {
     let batch = |script_time| {
         let texts = ["return redis.call('incr', 'n')", "redis.call('del', 'n') while true do end"];
         let [LogCommand::Write(mut batch), LogCommand::Write(endless)] = texts.map(|it| eval_command(it, &["0"]))

@@ -3,9 +3,9 @@
 use std::io::{self, Read};
 use std::mem::take;
 
-use crate::compact::{CompactDecoder, parse_intset, parse_listpack, parse_ziplist};
+use crate::compact::{RdbCompactDecodeFn, parse_intset, parse_listpack, parse_ziplist};
 use crate::decoder::{RdbDecoder, malformed_collection_error};
-use crate::item::{RdbItem, RdbItemReader, RdbScore, parse_integer};
+use crate::item::{RdbCollectionItem, RdbItemReader, RdbScore, parse_integer};
 use crate::stream;
 use crate::types::*;
 
@@ -23,13 +23,13 @@ pub enum CollectionKind {
 
 /// An encoding of a collection that can be read.
 #[derive(Clone, Copy, Debug)]
-pub struct CollectionEncoding {
+pub struct RdbCollectionEncoding {
     pub kind: CollectionKind,
     rdb_type: u8,
     is_valkey: bool,
 }
 
-impl CollectionEncoding {
+impl RdbCollectionEncoding {
     /// Returns `None` if the type is unknown or no collection.
     pub fn new(rdb_type: u8, is_valkey: bool) -> Option<Self> {
         use CollectionKind::{Hash, List, Set, SortedSet, Stream};
@@ -55,7 +55,7 @@ impl CollectionEncoding {
     pub fn read(
         self,
         decoder: &mut RdbDecoder<impl Read>,
-        mut emit: impl FnMut(RdbItem) -> io::Result<()>,
+        mut emit: impl FnMut(RdbCollectionItem) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut reader = RdbItemReader { decoder, emit: &mut emit };
         match self.rdb_type {
@@ -92,8 +92,8 @@ impl<R: Read> RdbItemReader<'_, R> {
     /// Reads a compact encoding in which `N` entries make an item.
     fn read_compact_items<const N: usize>(
         &mut self,
-        decode: CompactDecoder,
-        item: fn([Vec<u8>; N]) -> io::Result<RdbItem>,
+        decode: RdbCompactDecodeFn,
+        item: fn([Vec<u8>; N]) -> io::Result<RdbCollectionItem>,
     ) -> io::Result<()> {
         let mut entries = self.read_compact_entries(decode)?.unwrap_or_default();
         let (items, []) = entries.as_chunks_mut() else { return Err(malformed_collection_error()) };
@@ -102,7 +102,7 @@ impl<R: Read> RdbItemReader<'_, R> {
 
     fn read_element(&mut self) -> io::Result<()> {
         let element = self.read_string()?;
-        (self.emit)(RdbItem::Element(element))
+        (self.emit)(RdbCollectionItem::Element(element))
     }
 
     fn read_quicklist_node(&mut self) -> io::Result<()> {
@@ -114,7 +114,7 @@ impl<R: Read> RdbItemReader<'_, R> {
 
     fn read_binary_scored_member(&mut self) -> io::Result<()> {
         let (name, score) = (self.read_string()?, f64::from_le_bytes(self.decoder.read_array()?));
-        (self.emit)(RdbItem::Member { name, score: RdbScore::Binary(score) })
+        (self.emit)(RdbCollectionItem::Member { name, score: RdbScore::Binary(score) })
     }
 
     fn read_text_scored_member(&mut self) -> io::Result<()> {
@@ -125,12 +125,12 @@ impl<R: Read> RdbItemReader<'_, R> {
             [255] => b"-inf".to_vec(),
             [len] => self.decoder.read_bytes(len.into())?,
         };
-        (self.emit)(RdbItem::Member { name, score: RdbScore::Text(score) })
+        (self.emit)(RdbCollectionItem::Member { name, score: RdbScore::Text(score) })
     }
 
     fn read_hash_field(&mut self, expires_at_ms: u64) -> io::Result<()> {
         let (name, value) = (self.read_string()?, self.read_string()?);
-        (self.emit)(RdbItem::Field { name, value, expires_at_ms })
+        (self.emit)(RdbCollectionItem::Field { name, value, expires_at_ms })
     }
 
     /// Each field follows its expiry: 0 for never, 1 for `earliest_ms`, 2 for a millisecond later.
@@ -145,22 +145,22 @@ impl<R: Read> RdbItemReader<'_, R> {
     fn read_valkey_hash_field(&mut self) -> io::Result<()> {
         let (name, value, expiry) = (self.read_string()?, self.read_string()?, self.decoder.read_unix_ms()?);
         let expires_at_ms = if expiry == u64::MAX { 0 } else { expiry };
-        (self.emit)(RdbItem::Field { name, value, expires_at_ms })
+        (self.emit)(RdbCollectionItem::Field { name, value, expires_at_ms })
     }
 }
 
-fn to_element_item([element]: [Vec<u8>; 1]) -> io::Result<RdbItem> {
-    Ok(RdbItem::Element(element))
+fn to_element_item([element]: [Vec<u8>; 1]) -> io::Result<RdbCollectionItem> {
+    Ok(RdbCollectionItem::Element(element))
 }
 
-fn parse_zset_member([name, score]: [Vec<u8>; 2]) -> io::Result<RdbItem> {
-    Ok(RdbItem::Member { name, score: RdbScore::Text(score) })
+fn parse_zset_member([name, score]: [Vec<u8>; 2]) -> io::Result<RdbCollectionItem> {
+    Ok(RdbCollectionItem::Member { name, score: RdbScore::Text(score) })
 }
 
-fn to_hash_field_item([name, value]: [Vec<u8>; 2]) -> io::Result<RdbItem> {
-    Ok(RdbItem::Field { name, value, expires_at_ms: 0 })
+fn to_hash_field_item([name, value]: [Vec<u8>; 2]) -> io::Result<RdbCollectionItem> {
+    Ok(RdbCollectionItem::Field { name, value, expires_at_ms: 0 })
 }
 
-fn parse_expiring_field([name, value, expiry]: [Vec<u8>; 3]) -> io::Result<RdbItem> {
-    Ok(RdbItem::Field { name, value, expires_at_ms: parse_integer(&expiry)? })
+fn parse_expiring_field([name, value, expiry]: [Vec<u8>; 3]) -> io::Result<RdbCollectionItem> {
+    Ok(RdbCollectionItem::Field { name, value, expires_at_ms: parse_integer(&expiry)? })
 }

@@ -16,7 +16,7 @@ const ZIPLIST_HEADER_BYTES: usize = 10;
 pub(crate) const END_MARKER: u8 = 0xff;
 
 /// Returns the entries, with integers in decimal, or `None` if the input is malformed.
-pub(crate) type CompactDecoder = fn(&[u8]) -> Option<Vec<Vec<u8>>>;
+pub(crate) type RdbCompactDecodeFn = fn(&[u8]) -> Option<Vec<Vec<u8>>>;
 
 pub(crate) fn parse_intset(mut input: &[u8]) -> Option<Vec<Vec<u8>>> {
     let width = input.try_get_u32_le().ok().filter(|width| matches!(width, 2 | 4 | 8))?;

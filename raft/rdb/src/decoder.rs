@@ -16,7 +16,7 @@ const RDB_ENC_LZF: u8 = 3;
 
 /// How much of a string is kept in memory.
 #[derive(Clone, Copy, Debug)]
-pub struct StringLimits {
+pub struct RdbStringLimits {
     /// Of a key, a value or an item of a collection.
     pub string_bytes_max: usize,
     /// Of a listpack, ziplist or intset.
@@ -48,10 +48,10 @@ impl From<Vec<u8>> for LengthLimitedString {
 #[derive(Debug)]
 pub struct RdbDecoder<R> {
     pub(crate) input: R,
-    pub(crate) limits: StringLimits,
+    pub(crate) limits: RdbStringLimits,
 }
 
-enum StringHeader {
+enum RdbStringHeader {
     Length(u64),
     Encoding(u8),
 }
@@ -70,16 +70,16 @@ impl<R: Read> RdbDecoder<R> {
 
     pub(crate) fn read_string_up_to(&mut self, bytes_max: usize) -> io::Result<LengthLimitedString> {
         let integer = match self.read_string_header()? {
-            StringHeader::Length(len) => {
+            RdbStringHeader::Length(len) => {
                 let head = self.read_bytes(usize::try_from(len).unwrap_or(usize::MAX).min(bytes_max))?;
                 self.skip(len - head.len() as u64)?;
                 return Ok(LengthLimitedString { head, len });
             }
-            StringHeader::Encoding(RDB_ENC_LZF) => return self.read_compressed_string(bytes_max),
-            StringHeader::Encoding(RDB_ENC_INT8) => i8::from_le_bytes(self.read_array()?).into(),
-            StringHeader::Encoding(RDB_ENC_INT16) => i16::from_le_bytes(self.read_array()?).into(),
-            StringHeader::Encoding(RDB_ENC_INT32) => i32::from_le_bytes(self.read_array()?),
-            StringHeader::Encoding(_) => return Err(corrupt_data_error("unknown string encoding")),
+            RdbStringHeader::Encoding(RDB_ENC_LZF) => return self.read_compressed_string(bytes_max),
+            RdbStringHeader::Encoding(RDB_ENC_INT8) => i8::from_le_bytes(self.read_array()?).into(),
+            RdbStringHeader::Encoding(RDB_ENC_INT16) => i16::from_le_bytes(self.read_array()?).into(),
+            RdbStringHeader::Encoding(RDB_ENC_INT32) => i32::from_le_bytes(self.read_array()?),
+            RdbStringHeader::Encoding(_) => return Err(corrupt_data_error("unknown string encoding")),
         };
         Ok(integer.to_string().into_bytes().into())
     }
@@ -101,24 +101,24 @@ impl<R: Read> RdbDecoder<R> {
         self.read_string_up_to(0).map(drop)
     }
 
-    fn read_string_header(&mut self) -> io::Result<StringHeader> {
+    fn read_string_header(&mut self) -> io::Result<RdbStringHeader> {
         let [first] = self.read_array()?;
         let low_bits = first & 0x3f;
-        Ok(StringHeader::Length(match first {
+        Ok(RdbStringHeader::Length(match first {
             0..=0x3f => low_bits.into(),
             0x40..=0x7f => u16::from_be_bytes([low_bits, self.read_array::<1>()?[0]]).into(),
             0x80 => u32::from_be_bytes(self.read_array()?).into(),
             0x81 => u64::from_be_bytes(self.read_array()?),
             0x82..=0xbf => return Err(corrupt_data_error("invalid number encoding")),
-            0xc0..=0xff => return Ok(StringHeader::Encoding(low_bits)),
+            0xc0..=0xff => return Ok(RdbStringHeader::Encoding(low_bits)),
         }))
     }
 
     /// Reads a length, which is also how Redis writes most other numbers.
     pub(crate) fn read_length(&mut self) -> io::Result<u64> {
         match self.read_string_header()? {
-            StringHeader::Length(length) => Ok(length),
-            StringHeader::Encoding(_) => Err(corrupt_data_error("expected a number, found a string")),
+            RdbStringHeader::Length(length) => Ok(length),
+            RdbStringHeader::Encoding(_) => Err(corrupt_data_error("expected a number, found a string")),
         }
     }
 

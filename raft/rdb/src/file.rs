@@ -10,9 +10,9 @@ use std::io::{self, Read};
 
 use crc::{Digest, Table};
 
-use crate::collection::CollectionEncoding;
-use crate::decoder::{LengthLimitedString, RdbDecoder, StringLimits, corrupt_data_error};
-use crate::item::RdbItem;
+use crate::collection::RdbCollectionEncoding;
+use crate::decoder::{LengthLimitedString, RdbDecoder, RdbStringLimits, corrupt_data_error};
+use crate::item::RdbCollectionItem;
 use crate::payload::CRC64;
 use crate::types::{RDB_TYPE_HASH_ZIPMAP, RDB_TYPE_MODULE_2, RDB_TYPE_STRING};
 
@@ -57,7 +57,7 @@ pub enum RdbValue {
     /// Integers are in decimal.
     String(LengthLimitedString),
     /// Its items come next: call [`RdbFileReader::read_collection`] before asking for another key.
-    Collection(CollectionEncoding),
+    Collection(RdbCollectionEncoding),
     /// It was skipped. This is the name of its type.
     Module(String),
     /// A hash of Redis 2.4, which was skipped.
@@ -91,7 +91,7 @@ impl<R: Read> Read for ChecksumReader<R> {
 
 impl<R: Read> RdbFileReader<R> {
     /// Reads the header of a file that [`is_rdb`]. Reads are small, so `input` should be buffered.
-    pub fn open(input: R, limits: StringLimits) -> io::Result<Self> {
+    pub fn open(input: R, limits: RdbStringLimits) -> io::Result<Self> {
         let input = ChecksumReader { input, digest: CRC64.digest(), offset: 0 };
         let mut decoder = RdbDecoder { input, limits };
         let header: [u8; 9] = decoder.read_array()?;
@@ -139,8 +139,8 @@ impl<R: Read> RdbFileReader<R> {
     /// Passes each item of the last key's collection to `emit`.
     pub fn read_collection(
         &mut self,
-        encoding: CollectionEncoding,
-        emit: impl FnMut(RdbItem) -> io::Result<()>,
+        encoding: RdbCollectionEncoding,
+        emit: impl FnMut(RdbCollectionItem) -> io::Result<()>,
     ) -> io::Result<()> {
         encoding.read(&mut self.decoder, emit)
     }
@@ -153,7 +153,7 @@ impl<R: Read> RdbFileReader<R> {
                 self.skip_module_data().map(|()| RdbValue::Module(name))
             }
             RDB_TYPE_HASH_ZIPMAP => self.decoder.skip_string().map(|()| RdbValue::Zipmap),
-            _ => CollectionEncoding::new(rdb_type, self.is_valkey)
+            _ => RdbCollectionEncoding::new(rdb_type, self.is_valkey)
                 .map(RdbValue::Collection)
                 .ok_or_else(|| corrupt_data_error(&format!("it has a value of the unknown type {rdb_type}"))),
         }

@@ -3,7 +3,7 @@
 use std::io::{self, Read};
 use std::str::FromStr;
 
-use crate::compact::CompactDecoder;
+use crate::compact::RdbCompactDecodeFn;
 use crate::decoder::{RdbDecoder, malformed_collection_error};
 
 /// Milliseconds, and a sequence number.
@@ -11,7 +11,7 @@ pub type RdbStreamId = [u64; 2];
 
 /// A part of a collection. A stream has its entries, its counters, and then its groups.
 #[derive(Debug, PartialEq)]
-pub enum RdbItem {
+pub enum RdbCollectionItem {
     /// Of a list or set.
     Element(Vec<u8>),
     /// Of a hash. It does not expire if `expires_at_ms` is 0.
@@ -30,7 +30,7 @@ pub enum RdbItem {
         id: RdbStreamId,
         fields: Vec<Vec<u8>>,
     },
-    Counters(StreamCounters),
+    Counters(RdbStreamMetadata),
     /// `entries_read` came with Redis 7, and is all ones if Redis did not know it.
     Group {
         name: Vec<u8>,
@@ -59,7 +59,7 @@ pub enum RdbScore {
 
 /// What a stream knows besides its entries and groups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct StreamCounters {
+pub struct RdbStreamMetadata {
     pub length: u64,
     pub last_generated_id: RdbStreamId,
     pub max_deleted_id: RdbStreamId,
@@ -77,7 +77,7 @@ pub struct RdbPendingEntry {
 /// A decoder, and where its items go.
 pub(crate) struct RdbItemReader<'a, R> {
     pub(crate) decoder: &'a mut RdbDecoder<R>,
-    pub(crate) emit: &'a mut dyn FnMut(RdbItem) -> io::Result<()>,
+    pub(crate) emit: &'a mut dyn FnMut(RdbCollectionItem) -> io::Result<()>,
 }
 
 impl<R: Read> RdbItemReader<'_, R> {
@@ -89,16 +89,16 @@ impl<R: Read> RdbItemReader<'_, R> {
     pub(crate) fn read_string(&mut self) -> io::Result<Vec<u8>> {
         let string = self.decoder.read_string()?;
         if !string.is_whole() {
-            (self.emit)(RdbItem::Oversized)?;
+            (self.emit)(RdbCollectionItem::Oversized)?;
         }
         Ok(string.head)
     }
 
     /// Reads the entries of a compact encoding, unless it is oversized.
-    pub(crate) fn read_compact_entries(&mut self, decode: CompactDecoder) -> io::Result<Option<Vec<Vec<u8>>>> {
+    pub(crate) fn read_compact_entries(&mut self, decode: RdbCompactDecodeFn) -> io::Result<Option<Vec<Vec<u8>>>> {
         let string = self.decoder.read_string_up_to(self.decoder.limits.compact_bytes_max)?;
         if !string.is_whole() {
-            return (self.emit)(RdbItem::Oversized).map(|()| None);
+            return (self.emit)(RdbCollectionItem::Oversized).map(|()| None);
         }
         decode(&string.head).map(Some).ok_or_else(malformed_collection_error)
     }

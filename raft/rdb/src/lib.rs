@@ -7,7 +7,7 @@
 //!   encode               the few encodings that DUMP writes
 //! ```
 //!
-//! Collections are handed over item by item, and strings are cut at [`StringLimits`], so reading takes bounded memory
+//! Collections are handed over item by item, and strings are cut at [`RdbStringLimits`], so reading takes bounded memory
 //! whatever the input claims. What the items mean, such as that a set has no duplicates, is for the caller to check.
 //!
 //! `RESTORE` runs on every replica, also beside older releases. So what is accepted for a type that it takes must not
@@ -23,8 +23,8 @@ mod payload;
 mod stream;
 pub mod types;
 
-pub use collection::{CollectionEncoding, CollectionKind};
-pub use decoder::{LengthLimitedString, RdbDecoder, StringLimits, malformed_collection_error};
+pub use collection::{CollectionKind, RdbCollectionEncoding};
+pub use decoder::{LengthLimitedString, RdbDecoder, RdbStringLimits, malformed_collection_error};
 pub use file::{RdbFileReader, RdbKey, RdbValue, SIGNATURE_BYTES, is_rdb};
-pub use item::{RdbItem, RdbPendingEntry, RdbScore, RdbStreamId, StreamCounters};
+pub use item::{RdbCollectionItem, RdbPendingEntry, RdbScore, RdbStreamId, RdbStreamMetadata};
 pub use payload::DumpPayload;

@@ -7,7 +7,7 @@
 use bytes::BufMut;
 use crc::{CRC_64_REDIS, Crc, Table};
 
-use crate::decoder::{RdbDecoder, StringLimits};
+use crate::decoder::{RdbDecoder, RdbStringLimits};
 
 pub(crate) static CRC64: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 /// Valkey's own RDB versions begin here.
@@ -43,7 +43,7 @@ impl<'a> DumpPayload<'a> {
     }
 
     /// Returns its type, and a decoder of its value. `None`: it has only a footer.
-    pub fn type_and_decoder(self, limits: StringLimits) -> Option<(u8, RdbDecoder<&'a [u8]>)> {
+    pub fn type_and_decoder(self, limits: RdbStringLimits) -> Option<(u8, RdbDecoder<&'a [u8]>)> {
         let (rdb_type, input) = self.body.split_first()?;
         Some((*rdb_type, RdbDecoder { input, limits }))
     }

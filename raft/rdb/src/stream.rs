@@ -14,7 +14,7 @@ use std::io::{self, Read};
 
 use crate::compact::parse_listpack;
 use crate::decoder::malformed_collection_error;
-use crate::item::{RdbItem, RdbItemReader, RdbPendingEntry, RdbStreamId, StreamCounters, parse_integer};
+use crate::item::{RdbCollectionItem, RdbItemReader, RdbPendingEntry, RdbStreamId, RdbStreamMetadata, parse_integer};
 use crate::types::*;
 
 const STREAM_ITEM_FLAG_DELETED: u64 = 1;
@@ -28,8 +28,8 @@ pub(crate) fn read_stream(reader: &mut RdbItemReader<'_, impl Read>, rdb_type: u
         let _first_id: RdbStreamId = reader.decoder.read_lengths()?;
         (max_deleted_id, entries_added) = (reader.decoder.read_lengths()?, reader.decoder.read_length()?);
     }
-    let counters = StreamCounters { length, last_generated_id, max_deleted_id, entries_added };
-    (reader.emit)(RdbItem::Counters(counters))?;
+    let counters = RdbStreamMetadata { length, last_generated_id, max_deleted_id, entries_added };
+    (reader.emit)(RdbCollectionItem::Counters(counters))?;
     reader.read_counted(|reader| read_consumer_group(reader, rdb_type))?;
     if RDB_TYPE_STREAM_LISTPACKS_4 <= rdb_type {
         skip_producer_ids(reader)?;
@@ -67,7 +67,7 @@ fn read_stream_node(reader: &mut RdbItemReader<'_, impl Read>) -> io::Result<()>
             return Err(malformed_collection_error());
         }
         let id = [master_ms.wrapping_add(ms), master_sequence.wrapping_add(sequence)];
-        (reader.emit)(RdbItem::StreamEntry { id, fields: fields.into_iter().cloned().collect() })?;
+        (reader.emit)(RdbCollectionItem::StreamEntry { id, fields: fields.into_iter().cloned().collect() })?;
     }
     Ok(())
 }
@@ -82,16 +82,16 @@ fn read_consumer_group(reader: &mut RdbItemReader<'_, impl Read>, rdb_type: u8) 
         pending.push(RdbPendingEntry { id, delivered_at_ms: decoder.read_unix_ms()?, count: decoder.read_length()? });
         Ok(())
     })?;
-    (reader.emit)(RdbItem::Group { name, last_id, entries_read, pending })?;
+    (reader.emit)(RdbCollectionItem::Group { name, last_id, entries_read, pending })?;
     reader.read_counted(|reader| {
         let (name, seen_at_ms) = (reader.read_string()?, reader.decoder.read_unix_ms()?);
         if RDB_TYPE_STREAM_LISTPACKS_3 <= rdb_type {
             let _active_at_ms = reader.decoder.read_unix_ms()?;
         }
-        (reader.emit)(RdbItem::Consumer { name, seen_at_ms })?;
+        (reader.emit)(RdbCollectionItem::Consumer { name, seen_at_ms })?;
         reader.read_counted(|reader| {
             let id = decode_stream_id(&reader.decoder.read_array::<16>()?)?;
-            (reader.emit)(RdbItem::ConsumerPending(id))
+            (reader.emit)(RdbCollectionItem::ConsumerPending(id))
         })
     })
 }

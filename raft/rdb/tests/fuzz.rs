@@ -1,9 +1,9 @@
 //! A seeded fuzz test: values of every encoding, damaged at random.
 
 use crc::{CRC_32_ISCSI, Crc};
-use steadfast_rdb::{CollectionEncoding, DumpPayload, RdbItem, StringLimits};
+use steadfast_rdb::{DumpPayload, RdbCollectionEncoding, RdbCollectionItem, RdbStringLimits};
 
-const LIMITS: StringLimits = StringLimits { string_bytes_max: 100, compact_bytes_max: 200 };
+const LIMITS: RdbStringLimits = RdbStringLimits { string_bytes_max: 100, compact_bytes_max: 200 };
 
 /// A type and its value on each line, in hexadecimal. Those that Redis 7.0 writes are its own.
 fn valid_values() -> impl Iterator<Item = Vec<u8>> {
@@ -13,7 +13,7 @@ fn valid_values() -> impl Iterator<Item = Vec<u8>> {
     })
 }
 
-fn decode_items(body: &[u8]) -> Option<Vec<RdbItem>> {
+fn decode_items(body: &[u8]) -> Option<Vec<RdbCollectionItem>> {
     let sealed = DumpPayload::append_footer(body.to_vec(), 12);
     let payload = DumpPayload::parse(&sealed).filter(|it| it.is_intact).expect("it was sealed");
     let (rdb_type, mut decoder) = payload.type_and_decoder(LIMITS)?;
@@ -22,15 +22,15 @@ fn decode_items(body: &[u8]) -> Option<Vec<RdbItem>> {
         items.push(item);
         Ok(())
     };
-    CollectionEncoding::new(rdb_type, false)?.read(&mut decoder, collect).ok()?;
+    RdbCollectionEncoding::new(rdb_type, false)?.read(&mut decoder, collect).ok()?;
     decoder.is_empty().then_some(items)
 }
 
 #[test]
-fn a_value_is_read_only_if_it_is_complete() {
+fn rdb_value_is_parsed_only_if_it_is_complete() {
     for value in valid_values() {
         let items = decode_items(&value).unwrap_or_else(|| panic!("{value:02x?} is valid"));
-        assert!(!items.is_empty() && !items.contains(&RdbItem::Oversized), "{items:?}");
+        assert!(!items.is_empty() && !items.contains(&RdbCollectionItem::Oversized), "{items:?}");
         for len in 0..value.len() {
             assert_eq!(decode_items(&value[..len]), None, "{len} bytes of {value:02x?}");
         }
@@ -39,7 +39,7 @@ fn a_value_is_read_only_if_it_is_complete() {
 
 /// Replicas of different releases must agree on each of them, so these numbers must not change.
 #[test]
-fn damaged_values_are_accepted_and_refused_as_before() {
+fn rdb_parser_verdicts_on_fuzzed_values_are_unchanged() {
     // xorshift64*, because a library's sequence may change.
     let mut state = 0x5eed_u64;
     let mut random = |below: usize| {

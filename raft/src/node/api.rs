@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{
-    ClusterId, LeaderTerm, LogPosition, MapEpoch, NodeId, ReleaseVersion, ReplicaRole, Revision, ShardId, Slot,
+    ClusterId, LeaderTerm, LogPosition, NodeId, ReleaseVersion, ReplicaRole, Revision, ShardId, Slot, SlotMapEpoch,
 };
 use steadfast_state::entry::namespace::NamespaceViolation;
 use steadfast_state::machine::meta::NodePhase;
@@ -83,7 +83,7 @@ pub enum RequestRefusal {
         wanted: Revision,
     },
     #[error("{bound}; it was not queued")]
-    Overloaded { bound: InflightLimit },
+    Overloaded { bound: InflightLimitKind },
     /// The log is at its bound until a snapshot frees part of it.
     #[error("the log of {node} is full until a snapshot completes")]
     LogFull { node: NodeId },
@@ -123,7 +123,7 @@ fn too_stale_message(shard: ShardId, node: NodeId, staleness_ms: Option<u64>) ->
 
 /// A limit on what is in flight in one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum InflightLimit {
+pub enum InflightLimitKind {
     #[error("too many writes are already in flight")]
     Proposals,
     #[error("{} bytes of writes are already in flight", limits::PROPOSALS_INFLIGHT_BYTES_MAX)]
@@ -162,7 +162,7 @@ pub struct LocalClusterStatus {
     pub member: Option<(ClusterId, NodeId)>,
     pub stopping: bool,
     /// The version of its cluster map. 0: it has none yet.
-    pub map_version: MapEpoch,
+    pub map_version: SlotMapEpoch,
     /// Whether replica moves are paused in that map.
     pub paused: bool,
     /// The nodes of the cluster, by id.
@@ -329,7 +329,7 @@ pub struct RoutingInfo {
     /// The cluster. `None`: the node belongs to none yet.
     pub cluster: Option<ClusterId>,
     /// The slot map's version: the highest that a response under it carries.
-    pub epoch: MapEpoch,
+    pub epoch: SlotMapEpoch,
     /// Milliseconds since last contact with the meta leader; `None` without a known leader.
     pub age_ms: Option<u64>,
     /// The nodes' announced client addresses, by id.

@@ -47,12 +47,12 @@ pub struct NodeConfig {
     pub zone: Option<String>,
     /// The secret that the nodes of the cluster share.
     pub token: ClusterToken,
-    pub settings: NodeSettings,
+    pub settings: NodeTuning,
 }
 
 /// Timers, sizes and limits of a node. The defaults suit a real cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeSettings {
+pub struct NodeTuning {
     /// Time between a leader's heartbeats. Default: 100 ms.
     pub heartbeat: Duration,
     /// Shortest time without a leader before a follower campaigns. Default: 400 ms.
@@ -69,7 +69,7 @@ pub struct NodeSettings {
     pub memory_bytes_max: Option<u64>,
 }
 
-impl NodeSettings {
+impl NodeTuning {
     pub(crate) fn timers(&self) -> RaftTimers {
         let Self { heartbeat, election_min, election_max, .. } = *self;
         RaftTimers { heartbeat, election_min, election_max }
@@ -98,7 +98,7 @@ impl From<std::io::Error> for NodeStartError {
     }
 }
 
-impl Default for NodeSettings {
+impl Default for NodeTuning {
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(100),

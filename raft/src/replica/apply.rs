@@ -18,7 +18,7 @@ use steadfast_state::entry::reply::CommandReply;
 use steadfast_state::machine::ApplyOutcome;
 use tokio::time::Instant;
 
-use super::content::{CommittedEntry, ReplicaContent};
+use super::content::{AppliedReplicaState, CommittedEntry};
 use super::machine::{ApplyProgress, StateMachineAdapter};
 use super::types::OpenraftTypeConfig;
 use crate::mutant::Mutant;
@@ -86,7 +86,7 @@ impl StateMachineAdapter {
     async fn apply_slow_entry(&self, (committed, responder): EntryToApply) -> io::Result<()> {
         let (replica, began) = (Arc::clone(&self.replica), Instant::now());
         // Only this task changes the content, so the copy stays current.
-        let mut content: ReplicaContent = replica.read_content().clone();
+        let mut content: AppliedReplicaState = replica.read_content().clone();
         let apply = move || {
             let ApplyOutcome { replies, changes } = content.decode_and_apply(&committed);
             let before = std::mem::replace(&mut *replica.write_content(), content.clone());

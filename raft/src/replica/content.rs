@@ -6,7 +6,7 @@ use openraft::StoredMembership;
 use openraft::entry::EntryPayload;
 use steadfast_codec::DecodeError;
 use steadfast_codec::types::{LogPosition, LogTime};
-use steadfast_state::entry::{CommandEntry, LogCommand, codec};
+use steadfast_state::entry::{CommandBatchLogEntry, LogCommand, codec};
 use steadfast_state::machine::release::UnsupportedCommand;
 use steadfast_state::machine::{ApplyOutcome, ShardStateMachine};
 
@@ -15,7 +15,7 @@ use super::types::{EncodedEntry, OpenraftTypeConfig, RaftLogId, to_log_position}
 pub type AppliedMembership = openraft::type_config::alias::StoredMembershipOf<OpenraftTypeConfig>;
 
 #[derive(Clone, Debug, Default)]
-pub struct ReplicaContent {
+pub struct AppliedReplicaState {
     pub state: ShardStateMachine,
     /// The last entry that `state` reflects.
     pub position: Option<LogPosition>,
@@ -33,7 +33,7 @@ pub(super) struct CommittedEntry {
 enum CommittedPayload {
     Blank,
     Membership(AppliedMembership),
-    State(CommandEntry),
+    State(CommandBatchLogEntry),
 }
 
 /// An entry that is corrupt or unknown to this release.
@@ -75,7 +75,7 @@ impl CommittedEntry {
                     .map_err(|error| UnreadableEntryError::Malformed(to_log_position(&id), error))?;
                 let supported = entry.commands.iter().try_for_each(LogCommand::check_supported);
                 supported.map_err(|error| UnreadableEntryError::Unsupported(to_log_position(&id), error))?;
-                CommittedPayload::State(CommandEntry { stamp: stamp.unwrap_or(entry.stamp), ..entry })
+                CommittedPayload::State(CommandBatchLogEntry { stamp: stamp.unwrap_or(entry.stamp), ..entry })
             }
         };
         Ok(Self { id, change })
@@ -86,12 +86,12 @@ impl CommittedEntry {
     }
 
     /// `Blank` for a blank or membership entry.
-    pub(super) fn state_entry(&self) -> Option<&CommandEntry> {
+    pub(super) fn state_entry(&self) -> Option<&CommandBatchLogEntry> {
         if let CommittedPayload::State(entry) = &self.change { Some(entry) } else { None }
     }
 }
 
-impl ReplicaContent {
+impl AppliedReplicaState {
     pub(super) fn decode_and_apply(&mut self, committed: &CommittedEntry) -> ApplyOutcome {
         if let CommittedPayload::Membership(membership) = &committed.change {
             self.membership.clone_from(membership);

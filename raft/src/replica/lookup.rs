@@ -5,17 +5,17 @@ use std::sync::{Arc, RwLockReadGuard};
 use std::time::Duration;
 
 use rand::RngExt as _;
-use steadfast_codec::types::{Key, LogTime, MapEpoch, ReplicaId, Revision, Slot, TtlMs};
-use steadfast_state::context::CallContext;
+use steadfast_codec::types::{Key, LogTime, ReplicaId, Revision, Slot, SlotMapEpoch, TtlMs};
+use steadfast_state::context::CommandLimitsAndSeed;
 use steadfast_state::entry::call::{CallReply, RedisCall};
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::WriteRequest;
 use steadfast_state::failure::FailureKind;
-use steadfast_state::machine::{ShardStateMachine, StoredKey};
+use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
 use tokio::time::Instant;
 
 use super::Shard;
-use super::content::ReplicaContent;
+use super::content::AppliedReplicaState;
 use super::read::coalesce::CoalesceError;
 use super::read::linearizable::ReadConfirmError;
 use super::response::{FoundKey, FreshnessGuarantee, ResponseHeader, ShardResponse};
@@ -29,7 +29,7 @@ pub(crate) enum ShardReadError {
     Overloaded,
     Deadline,
     /// The key's slot is not the shard's. Epoch 0: the shard owns no slots yet.
-    NotOwner(MapEpoch),
+    NotOwner(SlotMapEpoch),
     /// The local state is too stale and could not be refreshed in time. Holds its maximum age, if known.
     TooStale(Option<Duration>),
     /// The local state did not reach the requested revision in time.
@@ -127,7 +127,7 @@ impl ReadQuery for Vec<RedisCall> {
         stamp: impl Fn(&ShardStateMachine) -> Option<LogTime> + Send,
         deadline: Instant,
     ) -> LookupResult<Self::Body> {
-        let context = CallContext::unlogged(runtime::task_rng().random());
+        let context = CommandLimitsAndSeed::unlogged(runtime::task_rng().random());
         let quick = {
             let (header, content) = shard.header_and_content();
             run_read_commands(header, &content.state, self, stamp(&content.state), context.with_quick_limits())
@@ -150,7 +150,7 @@ impl ReadQuery for Vec<RedisCall> {
 
 impl Shard {
     /// Locks the content for reading, and describes it.
-    pub(crate) fn header_and_content(&self) -> (ResponseHeader, RwLockReadGuard<'_, ReplicaContent>) {
+    pub(crate) fn header_and_content(&self) -> (ResponseHeader, RwLockReadGuard<'_, AppliedReplicaState>) {
         let (leadership, content) = (self.leadership(), self.content());
         let header = ResponseHeader {
             shard: self.group().shard,
@@ -227,7 +227,7 @@ impl Shard {
         &self,
         call: RedisCall,
         stamp: impl Fn(&ShardStateMachine) -> Option<LogTime>,
-        context: CallContext,
+        context: CommandLimitsAndSeed,
         deadline: Instant,
     ) -> LookupResult<Vec<CallReply>> {
         let permit = Arc::clone(&self.inner.long_reads).acquire_owned();
@@ -298,7 +298,7 @@ fn run_read_commands(
     state: &ShardStateMachine,
     calls: &[RedisCall],
     stamp: Option<LogTime>,
-    context: CallContext,
+    context: CommandLimitsAndSeed,
 ) -> LookupResult<Vec<CallReply>> {
     let now = stamp.ok_or(ShardReadError::NotLeader)?.max(state.now());
     let outputs = state.run_reads(calls, now, context);
@@ -325,7 +325,10 @@ fn get_key(
 }
 
 /// Looks a key up, whose slot must be the shard's.
-fn get_if_slot_owned<'a>(state: &'a ShardStateMachine, key: &Key) -> Result<Option<&'a StoredKey>, ShardReadError> {
+fn get_if_slot_owned<'a>(
+    state: &'a ShardStateMachine,
+    key: &Key,
+) -> Result<Option<&'a StoredKeyValue>, ShardReadError> {
     match state.get(key) {
         Ok(stored) => Ok(stored),
         Err(_) if Mutant::StaleSlotMap.is_enabled() => Ok(None),
@@ -339,9 +342,9 @@ mod tests {
 
     /// Catches the mutant `stale-slot-map`, which clients cannot observe unless a slot moves.
     #[test]
-    fn a_slot_that_is_not_owned_is_not_looked_up() {
+    fn local_read_of_an_unowned_slot_fails_with_not_owner() {
         let key = Key::try_from(bytes::Bytes::from_static(b"k")).expect("a short key");
         let found = get_if_slot_owned(&ShardStateMachine::default(), &key).expect_err("it owns nothing yet");
-        assert_eq!(found, ShardReadError::NotOwner(MapEpoch(0)));
+        assert_eq!(found, ShardReadError::NotOwner(SlotMapEpoch(0)));
     }
 }

@@ -1,4 +1,4 @@
-//! The adapter that openraft drives. Every decision is in [`ShardStateMachine`]; [`super::apply`] schedules the work.
+//! The adapter that openraft drives. Every decision is in [`steadfast_state::machine`]; [`super::apply`] schedules the work.
 //!
 //! Readers take the lock for one lookup, apply for one batch; nobody awaits under it. A snapshot
 //! is built from an O(1) copy, so it stalls neither.
@@ -13,12 +13,12 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 use prometheus_client::metrics::histogram::Histogram;
 use steadfast_codec::types::{GroupId, LogPosition, LogTime, Revision};
 use steadfast_state::entry::eviction::EvictionPolicy;
-use steadfast_state::keyspace::{EntryChanges, access_stats};
+use steadfast_state::keyspace::{AppliedKeyChanges, access_stats};
 use tokio::sync::Notify;
 
-use super::content::{AppliedMembership, CommittedEntry, ReplicaContent};
+use super::content::{AppliedMembership, AppliedReplicaState, CommittedEntry};
 use super::counts;
-use super::history::{EventCursor, ShardEventHistory};
+use super::history::{ShardEventHistory, WatchEventCursor};
 use super::recency::KeyRecencyTable;
 use super::snapshots::ShardSnapshots;
 use super::snapshots::compaction::SnapshotQueue;
@@ -27,16 +27,16 @@ use super::time::ShardClock;
 use super::types::{OpenraftTypeConfig, RaftLogId, to_raft_log_id};
 use super::waits::KeyWaitQueues;
 use super::write::capacity::NodeMemoryCapacity;
-use crate::snapshot::DiskThread;
+use crate::snapshot::DiskIoThreadMode;
 use crate::sys::runtime::watch;
 
 type MachineSnapshot = openraft::type_config::alias::SnapshotOf<OpenraftTypeConfig, SnapshotData>;
 type MachineSnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<OpenraftTypeConfig>;
 
 /// One node's copy of one shard, shared by apply and readers.
-pub(crate) struct ReplicaState {
+pub(crate) struct SharedReplicaState {
     pub group: GroupId,
-    content: RwLock<ReplicaContent>,
+    content: RwLock<AppliedReplicaState>,
     /// The state's bytes as of the last batch, for summing over replicas.
     bytes: AtomicU64,
     /// The node's total memory usage.
@@ -49,7 +49,7 @@ pub(crate) struct ReplicaState {
     pub(super) has_deadline: Notify,
     halted: OnceLock<String>,
     /// The thread that frees discarded states.
-    thread: DiskThread,
+    thread: DiskIoThreadMode,
     /// Waiters for key changes.
     pub waits: KeyWaitQueues,
     pub history: Arc<ShardEventHistory>,
@@ -69,11 +69,11 @@ pub struct ApplyProgress {
     pub next_deadline: Option<LogTime>,
 }
 
-impl ReplicaState {
+impl SharedReplicaState {
     pub(crate) fn new(
         group: GroupId,
-        content: ReplicaContent,
-        thread: DiskThread,
+        content: AppliedReplicaState,
+        thread: DiskIoThreadMode,
         capacity: NodeMemoryCapacity,
         history_bytes_max: usize,
     ) -> Self {
@@ -83,7 +83,10 @@ impl ReplicaState {
             group,
             applied: watch::FifoWatchSender::new(ApplyProgress::from_content(&content)),
             has_deadline: Notify::new(),
-            history: Arc::new(ShardEventHistory::new(EventCursor::after_applied(content.position), history_bytes_max)),
+            history: Arc::new(ShardEventHistory::new(
+                WatchEventCursor::after_applied(content.position),
+                history_bytes_max,
+            )),
             content: RwLock::new(content),
             bytes: AtomicU64::new(bytes),
             capacity,
@@ -111,7 +114,7 @@ impl ReplicaState {
         self.expired.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn read_content(&self) -> RwLockReadGuard<'_, ReplicaContent> {
+    pub(crate) fn read_content(&self) -> RwLockReadGuard<'_, AppliedReplicaState> {
         // A panic in apply ends the replica, but what it applied so far stays readable.
         self.content.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -125,7 +128,7 @@ impl ReplicaState {
         self.applied.subscribe()
     }
 
-    pub(crate) fn blocking_thread(&self) -> DiskThread {
+    pub(crate) fn blocking_thread(&self) -> DiskIoThreadMode {
         self.thread
     }
 
@@ -139,7 +142,7 @@ impl ReplicaState {
         io::Error::other(self.halted.get_or_init(|| why).clone())
     }
 
-    pub(super) fn write_content(&self) -> RwLockWriteGuard<'_, ReplicaContent> {
+    pub(super) fn write_content(&self) -> RwLockWriteGuard<'_, AppliedReplicaState> {
         self.content.write().expect("a panic while applying ends the replica")
     }
 
@@ -148,7 +151,12 @@ impl ReplicaState {
     }
 
     /// Tells waiters, watchers and counters what an entry has changed, once readers can see `content`.
-    pub(super) fn notify_changes(&self, committed: &CommittedEntry, content: &ReplicaContent, changes: EntryChanges) {
+    pub(super) fn notify_changes(
+        &self,
+        committed: &CommittedEntry,
+        content: &AppliedReplicaState,
+        changes: AppliedKeyChanges,
+    ) {
         if changes.is_incomplete {
             self.waits.wake_all();
             self.history.reset(content.position);
@@ -182,7 +190,7 @@ impl ReplicaState {
         }
     }
 
-    fn replace_content(&self, content: ReplicaContent) -> ReplicaContent {
+    fn replace_content(&self, content: AppliedReplicaState) -> AppliedReplicaState {
         let progress = ApplyProgress::from_content(&content);
         self.set_state_bytes(content.state.bytes());
         let before = std::mem::replace(&mut *self.write_content(), content);
@@ -193,7 +201,7 @@ impl ReplicaState {
     }
 }
 
-impl Drop for ReplicaState {
+impl Drop for SharedReplicaState {
     fn drop(&mut self) {
         self.set_state_bytes(0);
         let content = self.content.get_mut().unwrap_or_else(PoisonError::into_inner);
@@ -202,7 +210,7 @@ impl Drop for ReplicaState {
 }
 
 impl ApplyProgress {
-    pub(super) fn from_content(content: &ReplicaContent) -> Self {
+    pub(super) fn from_content(content: &AppliedReplicaState) -> Self {
         Self {
             position: content.position,
             applied: content.state.revision(),
@@ -215,7 +223,7 @@ impl ApplyProgress {
 /// What openraft drives: the replica and its snapshot store.
 #[derive(Clone, Debug)]
 pub(crate) struct StateMachineAdapter {
-    pub replica: Arc<ReplicaState>,
+    pub replica: Arc<SharedReplicaState>,
     pub snapshots: ShardSnapshots,
     /// The shard's clock, which follows what is applied.
     pub time: Arc<ShardClock>,
@@ -278,7 +286,7 @@ impl RaftSnapshotBuilder<OpenraftTypeConfig> for StateMachineAdapter {
     }
 }
 
-impl fmt::Debug for ReplicaState {
+impl fmt::Debug for SharedReplicaState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Replica").field("group", &self.group).finish_non_exhaustive()
     }
@@ -289,12 +297,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn history_has_a_gap_where_a_snapshot_was_installed() {
+    fn watch_history_has_a_gap_where_a_snapshot_was_installed() {
         let (group, capacity) = (GroupId::default(), NodeMemoryCapacity::default());
-        let replica = ReplicaState::new(group, ReplicaContent::default(), DiskThread::Runtime, capacity, 1_000);
+        let replica =
+            SharedReplicaState::new(group, AppliedReplicaState::default(), DiskIoThreadMode::Runtime, capacity, 1_000);
         let position = Some(LogPosition { index: 9, ..LogPosition::default() });
-        replica.replace_content(ReplicaContent { position, ..ReplicaContent::default() });
+        replica.replace_content(AppliedReplicaState { position, ..AppliedReplicaState::default() });
         replica.history.append_entry_events(10, &[]);
-        assert_eq!(replica.history.read_page(EventCursor::default(), b"").start, EventCursor::after_entry(9));
+        assert_eq!(replica.history.read_page(WatchEventCursor::default(), b"").start, WatchEventCursor::after_entry(9));
     }
 }

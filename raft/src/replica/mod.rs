@@ -12,7 +12,7 @@
 //! # Invariants kept here
 //!
 //! - A write is answered only with the reply that apply made (4), and an error says whether the
-//!   command can have been applied (7): see [`propose`].
+//!   command can have been applied (7): see [`write::propose`].
 //! - A linearizable read looks up only after a round that began after it (5): see [`read`].
 //! - Snapshot, floor and purge move in the order that keeps a pair of snapshot and log (2): see
 //!   [`snapshots`].
@@ -59,11 +59,11 @@ mod tests;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, ReplicaId};
 
-use self::content::ReplicaContent;
+use self::content::AppliedReplicaState;
 use self::counts::{ShardCounters, ShardHistograms, ShardStats};
 use self::election::campaign::RestartElectionGuard;
 use self::log::RaftLogStore;
-use self::machine::{ApplyProgress, ReplicaState, StateMachineAdapter};
+use self::machine::{ApplyProgress, SharedReplicaState, StateMachineAdapter};
 use self::network::ReplicaNetwork;
 use self::read::coalesce::{CoalescingSender, coalescing_channel};
 use self::read::lease::{LeaderLeaseChecker, SuspendDetector};
@@ -72,7 +72,7 @@ use self::read::read_index::ReadIndex;
 use self::read::stale::StalenessTracker;
 use self::snapshots::ShardSnapshots;
 use self::snapshots::compaction::SnapshotQueue;
-use self::snapshots::receive::SnapshotReceiveSlot;
+use self::snapshots::receive::IncomingSnapshotSlot;
 use self::snapshots::snapshot_data::SnapshotData;
 use self::time::ShardClock;
 use self::types::OpenraftTypeConfig;
@@ -81,11 +81,11 @@ use self::write::eviction::EvictionTracker;
 use self::write::pacer::ProposalPacer;
 use self::write::propose::Proposer;
 use crate::sys::runtime::{self, Task, watch};
-use crate::wal::{GroupLog, SnapshotDemand};
+use crate::wal::{GroupLog, GroupsDueForSnapshot};
 
 type RaftMetricsReceiver =
     openraft::type_config::alias::WatchReceiverOf<OpenraftTypeConfig, RaftMetrics<OpenraftTypeConfig>>;
-type ServerMetricsReceiver =
+type RaftServerMetricsReceiver =
     openraft::type_config::alias::WatchReceiverOf<OpenraftTypeConfig, RaftServerMetrics<OpenraftTypeConfig>>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,7 +115,7 @@ pub(crate) struct ShardOpenParams {
     pub log: GroupLog,
     pub snapshots: ShardSnapshots,
     /// What the newest snapshot holds.
-    pub content: ReplicaContent,
+    pub content: AppliedReplicaState,
     pub network: ReplicaNetwork,
     /// Where log time comes from.
     pub time: Arc<ShardClock>,
@@ -124,7 +124,7 @@ pub(crate) struct ShardOpenParams {
     /// Notified when reads are waiting for a quorum check.
     pub reads_wait: Arc<Notify>,
     /// The groups that the log asks to snapshot.
-    pub pressure: watch::FifoWatchReceiver<SnapshotDemand>,
+    pub pressure: watch::FifoWatchReceiver<GroupsDueForSnapshot>,
     /// Aligns the proposals of the node's shards.
     pub pacer: ProposalPacer,
     /// Permits for the node's slow reads, which run off the runtimes.
@@ -147,8 +147,8 @@ struct ShardInner {
     me: ReplicaId,
     raft: Raft<OpenraftTypeConfig, StateMachineAdapter>,
     metrics: RaftMetricsReceiver,
-    server_metrics: ServerMetricsReceiver,
-    replica: Arc<ReplicaState>,
+    server_metrics: RaftServerMetricsReceiver,
+    replica: Arc<SharedReplicaState>,
     eviction: Arc<EvictionTracker>,
     log: GroupLog,
     snapshots: ShardSnapshots,
@@ -163,7 +163,7 @@ struct ShardInner {
     network: ReplicaNetwork,
     restart_guard: RestartElectionGuard,
     time: Arc<ShardClock>,
-    incoming_snapshot: SnapshotReceiveSlot,
+    incoming_snapshot: IncomingSnapshotSlot,
     /// The snapshot that a peer is fetching, kept open.
     served_snapshot: tokio::sync::Mutex<Option<SnapshotData>>,
     counts: Arc<ShardCounters>,
@@ -201,7 +201,7 @@ impl Shard {
         let ShardOpenParams { group, me, timers, log, snapshots, content, network, time, .. } = parts;
         let restart_guard = RestartElectionGuard::new(&log.state(), parts.longest_lease);
         let (thread, history) = (snapshots.blocking_thread(), parts.history_bytes_max);
-        let replica = Arc::new(ReplicaState::new(group, content, thread, parts.capacity, history));
+        let replica = Arc::new(SharedReplicaState::new(group, content, thread, parts.capacity, history));
         let machine = StateMachineAdapter {
             replica: Arc::clone(&replica),
             snapshots: snapshots.clone(),
@@ -246,7 +246,7 @@ impl Shard {
                 network,
                 restart_guard,
                 time,
-                incoming_snapshot: SnapshotReceiveSlot::default(),
+                incoming_snapshot: IncomingSnapshotSlot::default(),
                 served_snapshot: tokio::sync::Mutex::default(),
                 counts,
                 timers,
@@ -269,7 +269,7 @@ impl Shard {
 
     fn spawn_background_tasks(
         &self,
-        pressure: watch::FifoWatchReceiver<SnapshotDemand>,
+        pressure: watch::FifoWatchReceiver<GroupsDueForSnapshot>,
         askers: mpsc::Receiver<snapshots::compaction::SnapshotRequestWaiter>,
     ) {
         self.attach_task(runtime::spawn(read::stale::run_staleness_refresher(self.clone())));
@@ -308,7 +308,7 @@ impl Shard {
     }
 
     /// Locks what the replica holds, for a lookup.
-    pub(crate) fn content(&self) -> RwLockReadGuard<'_, ReplicaContent> {
+    pub(crate) fn content(&self) -> RwLockReadGuard<'_, AppliedReplicaState> {
         self.inner.replica.read_content()
     }
 

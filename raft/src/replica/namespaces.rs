@@ -4,7 +4,7 @@ use super::Shard;
 use super::lookup::ReadQuery;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct NamespaceCounts {
+pub struct NamespaceCacheStats {
     /// Reads served here that were hits.
     pub hits: u64,
     /// Those that were misses.
@@ -38,14 +38,14 @@ impl Shard {
         }
     }
 
-    pub(crate) fn namespace_counts(&self) -> Vec<(String, NamespaceCounts)> {
+    pub(crate) fn namespace_counts(&self) -> Vec<(String, NamespaceCacheStats)> {
         let content = self.content();
         let (namespaces, reads) = (content.state.namespaces(), self.inner.counts.namespace_reads());
         let counts = namespaces.settings().list().iter().enumerate().map(|(index, it)| {
             let (hits, misses) = reads.get(&it.name).copied().unwrap_or_default();
             let (usage, evicted) = (namespaces.usage(index), namespaces.activity()[index].evicted);
             let (keys, bytes) = (usage.keys as u64, usage.bytes);
-            (it.name.clone(), NamespaceCounts { hits, misses, keys, bytes, evicted })
+            (it.name.clone(), NamespaceCacheStats { hits, misses, keys, bytes, evicted })
         });
         counts.collect()
     }

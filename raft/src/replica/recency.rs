@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn last_use_times_survive_table_growth() {
+    fn key_last_use_times_survive_growth_of_the_recency_table() {
         let mut recency = KeyRecencyTable::default();
         assert_eq!(recency.idle_ms(5_000, LogTime(900)), u64::MAX);
         recency.record_uses([5_000].into_iter(), LogTime(1_000), 1);

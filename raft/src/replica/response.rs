@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use steadfast_codec::types::{LeaderTerm, LogTime, MapEpoch, NodeId, Revision, ShardId, TtlMs, Value};
+use steadfast_codec::types::{LeaderTerm, LogTime, NodeId, Revision, ShardId, SlotMapEpoch, TtlMs, Value};
 use steadfast_state::values::collection::ValueOrType;
 
 /// A shard's answer, and where it comes from.
@@ -34,7 +34,7 @@ pub struct ResponseHeader {
     /// The shard's time as of the response.
     pub log_time: LogTime,
     /// The version of the slot map.
-    pub map_epoch: MapEpoch,
+    pub map_epoch: SlotMapEpoch,
 }
 
 /// What an answer promises: never less than was asked for.

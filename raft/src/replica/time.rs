@@ -11,7 +11,7 @@ use std::time::Duration;
 use steadfast_codec::types::{LogTime, NodeId};
 
 use super::Shard;
-use super::log_time::{LogClock, PeerClockSamples};
+use super::log_time::{LogTimestampClock, PeerClockSamples};
 use crate::sys::clock::Clock;
 
 #[derive(Debug)]
@@ -19,13 +19,13 @@ pub(crate) struct ShardClock {
     me: NodeId,
     clock: Arc<dyn Clock>,
     samples: Arc<Mutex<PeerClockSamples>>,
-    log_clock: Mutex<LogClock>,
+    log_clock: Mutex<LogTimestampClock>,
 }
 
 impl ShardClock {
     /// Returns the time of a shard on node `me`. `samples` is the node's, shared by its shards.
     pub(crate) fn new(me: NodeId, clock: Arc<dyn Clock>, samples: Arc<Mutex<PeerClockSamples>>) -> Self {
-        let log_clock = Mutex::new(LogClock::new(clock.boottime()));
+        let log_clock = Mutex::new(LogTimestampClock::new(clock.boottime()));
         Self { me, clock, samples, log_clock }
     }
 

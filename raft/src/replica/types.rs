@@ -13,7 +13,7 @@ use steadfast_state::entry::reply::CommandReply;
 
 use crate::sys::runtime::SeededRuntime;
 
-/// An encoded [`steadfast_state::entry::CommandEntry`]. Cheap to clone: openraft clones each entry for every
+/// An encoded [`steadfast_state::entry::CommandBatchLogEntry`]. Cheap to clone: openraft clones each entry for every
 /// follower and for apply.
 #[derive(Clone, PartialEq, Eq)]
 pub struct EncodedEntry(pub Bytes);
@@ -31,15 +31,15 @@ impl fmt::Display for EncodedEntry {
 }
 
 /// Hands the outcome of a proposal to whoever waits for it.
-pub struct CompletionCallback<T>(pub Box<dyn FnOnce(T) + Send>);
+pub struct ProposalCallback<T>(pub Box<dyn FnOnce(T) + Send>);
 
-impl<T> fmt::Debug for CompletionCallback<T> {
+impl<T> fmt::Debug for ProposalCallback<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("OnComplete")
     }
 }
 
-impl<T: OptionalSend + 'static> Responder<OpenraftTypeConfig, T> for CompletionCallback<T> {
+impl<T: OptionalSend + 'static> Responder<OpenraftTypeConfig, T> for ProposalCallback<T> {
     fn on_complete(self, outcome: T) {
         (self.0)(outcome);
     }
@@ -61,7 +61,7 @@ impl RaftTypeConfig for OpenraftTypeConfig {
     type Entry = openraft::impls::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
     type AsyncRuntime = SeededRuntime;
     type Responder<T>
-        = CompletionCallback<T>
+        = ProposalCallback<T>
     where
         T: OptionalSend + 'static;
     type Batch<T>

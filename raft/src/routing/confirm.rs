@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn confirm_request_matches_golden_bytes() {
+    fn leadership_confirm_request_matches_golden_bytes() {
         let leader = ReplicaId::new(NodeId(2), 1);
         let question = VoteConfirmRequest {
             group: GroupId { shard: ShardId(3), attempt: 1 },

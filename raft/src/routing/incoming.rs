@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_codec::types::{GroupId, Key, ReplicaId, ShardId};
-use steadfast_codec::{ByteSource, DecodeError, FieldFormat, limits};
+use steadfast_codec::{ByteSource, CustomFieldCodec, DecodeError, limits};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::call::{CALLS, RedisCall};
 use steadfast_state::entry::request::WriteRequest;
@@ -13,9 +13,9 @@ use tokio::time::Instant;
 use super::RequestRouter;
 use super::forward::layouts::decode_scan_request;
 use super::forward::{self, request_tag};
-use super::read::{MapVersionRequest, ReadRequest, ScanRequest};
+use super::read::{ClusterMapVersionRequest, ReadRequest, ScanRequest};
 use super::request::{ServeAttemptError, ShardRequest};
-use super::write::{KeylessWriteRequest, ShardChangeRequest};
+use super::write::{KeylessWriteRequest, ShardAdminCommandRequest};
 use crate::node::api::ReadConsistency;
 use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 
@@ -25,7 +25,7 @@ pub(super) enum ForwardedRequest {
     Calls(ReadRequest<Vec<RedisCall>>),
     Write(WriteRequest),
     Keyless(KeylessWriteRequest),
-    Change(ShardChangeRequest),
+    Change(ShardAdminCommandRequest),
     Scan(ScanRequest),
     MapVersion,
 }
@@ -49,7 +49,7 @@ impl ForwardedRequest {
             request_tag::REQUEST_CHANGE => match (input.read()?, decode_known_command(&mut input)?) {
                 (_, LogCommand::Write(request)) if request.slot().is_some() => return Err(wrong_kind),
                 (shard, LogCommand::Write(request)) => Self::Keyless(KeylessWriteRequest { shard, request }),
-                (shard, command) => Self::Change(ShardChangeRequest { shard, command }),
+                (shard, command) => Self::Change(ShardAdminCommandRequest { shard, command }),
             },
             request_tag::REQUEST_MAP_VERSION => Self::MapVersion,
             tag @ (request_tag::REQUEST_SCAN | request_tag::REQUEST_STALE_SCAN) => {
@@ -67,7 +67,7 @@ impl ForwardedRequest {
         match self {
             Self::Get(_) | Self::Calls(_) | Self::Write(_) => None,
             Self::Keyless(KeylessWriteRequest { shard, .. })
-            | Self::Change(ShardChangeRequest { shard, .. })
+            | Self::Change(ShardAdminCommandRequest { shard, .. })
             | Self::Scan(ScanRequest { shard, .. }) => Some(*shard),
             Self::MapVersion => Some(ShardId::META),
         }
@@ -98,7 +98,7 @@ impl RequestRouter {
             ForwardedRequest::Keyless(it) => self.serve_and_encode(group, it, deadline).await,
             ForwardedRequest::Change(it) => self.serve_and_encode(group, it, deadline).await,
             ForwardedRequest::Scan(it) => self.serve_and_encode(group, it, deadline).await,
-            ForwardedRequest::MapVersion => self.serve_and_encode(group, &MapVersionRequest, deadline).await,
+            ForwardedRequest::MapVersion => self.serve_and_encode(group, &ClusterMapVersionRequest, deadline).await,
         })
     }
 

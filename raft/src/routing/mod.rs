@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use steadfast_codec::types::{MapEpoch, ReleaseVersion, ShardId};
+use steadfast_codec::types::{ReleaseVersion, ShardId, SlotMapEpoch};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::meta::MetaCommand;
 use tokio::time::{Instant, timeout_at};
 
-use self::read::MapVersionRequest;
-use self::write::ShardChangeRequest;
+use self::read::ClusterMapVersionRequest;
+use self::write::ShardAdminCommandRequest;
 use crate::node::api::{ForwardingMode, RequestError, RequestRefusal};
 use crate::node::context::NodeContext;
 use crate::node::leaders::LeaderBalancer;
@@ -41,7 +41,7 @@ impl RequestRouter {
 
     /// Waits until this node's map is at least what the meta shard had when this was called.
     pub(crate) async fn wait_for_newest_map(&self, deadline: Instant) -> Result<(), String> {
-        let asked = self.serve(&MapVersionRequest, ForwardingMode::Proxy, deadline).await;
+        let asked = self.serve(&ClusterMapVersionRequest, ForwardingMode::Proxy, deadline).await;
         let version = asked.map_err(|error| error.to_string())?;
         if self.wait_for_map(version, deadline).await {
             return Ok(());
@@ -54,8 +54,8 @@ impl RequestRouter {
         &self,
         command: MetaCommand,
         deadline: Instant,
-    ) -> Result<(MapEpoch, bool), RequestError> {
-        let change = ShardChangeRequest { shard: ShardId::META, command: LogCommand::Meta(command) };
+    ) -> Result<(SlotMapEpoch, bool), RequestError> {
+        let change = ShardAdminCommandRequest { shard: ShardId::META, command: LogCommand::Meta(command) };
         let (version, changed) = self.serve(&change, ForwardingMode::Proxy, deadline).await?;
         // The change stands even if the local table does not catch up in time.
         self.wait_for_map(version, deadline).await;
@@ -63,7 +63,7 @@ impl RequestRouter {
     }
 
     /// Waits until this node's map is of `version` or newer. Returns `false` if it is not in time.
-    pub(crate) async fn wait_for_map(&self, version: MapEpoch, deadline: Instant) -> bool {
+    pub(crate) async fn wait_for_map(&self, version: SlotMapEpoch, deadline: Instant) -> bool {
         let mut tables = self.ctx.watch_routing_table();
         let known = tables.wait_for(|table| version <= table.version());
         timeout_at(deadline, known).await.is_ok()

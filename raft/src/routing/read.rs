@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use steadfast_codec::types::{Key, MapEpoch, ShardId};
-use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, FieldFormat, LIST32};
+use steadfast_codec::types::{Key, ShardId, SlotMapEpoch};
+use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, LIST32};
 use steadfast_state::entry::call::{CallReply, RedisCall};
 use tokio::time::Instant;
 
@@ -14,7 +14,7 @@ use super::forward::{expect_tag, request_tag, response_tag};
 use super::request::{AttemptResult, ServeAttemptError, ShardDestination, ShardRequest};
 use crate::mutant::Mutant;
 use crate::node::api::{
-    FoundKey, FreshnessGuarantee, InflightLimit, KeyScanRequest, ReadConsistency, RequestRefusal, ResponseHeader,
+    FoundKey, FreshnessGuarantee, InflightLimitKind, KeyScanRequest, ReadConsistency, RequestRefusal, ResponseHeader,
     ShardResponse, ShardScanPage,
 };
 use crate::replica::Shard;
@@ -37,7 +37,7 @@ pub(crate) struct ScanRequest {
 
 /// Counts the changes of the cluster's map, linearizably. Nodes ask this of one another; no client can.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MapVersionRequest;
+pub(crate) struct ClusterMapVersionRequest;
 
 /// The bytes of a query and of what it finds.
 pub(crate) trait ForwardedQuery: ReadQuery + Encode {
@@ -186,8 +186,8 @@ impl ShardRequest for ScanRequest {
     }
 }
 
-impl ShardRequest for MapVersionRequest {
-    type Response = MapEpoch;
+impl ShardRequest for ClusterMapVersionRequest {
+    type Response = SlotMapEpoch;
 
     fn destination(&self) -> ShardDestination {
         ShardDestination::Shard(ShardId::META)
@@ -197,7 +197,7 @@ impl ShardRequest for MapVersionRequest {
         true
     }
 
-    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<MapEpoch> {
+    async fn serve(&self, router: &RequestRouter, shard: &Shard, deadline: Instant) -> AttemptResult<SlotMapEpoch> {
         shard.linearizable_barrier(deadline).await.map_err(|failure| router.map_read_error(shard, failure))?;
         Ok(shard.content().state.cluster_map().version())
     }
@@ -206,13 +206,13 @@ impl ShardRequest for MapVersionRequest {
         request_tag::REQUEST_MAP_VERSION.put(out);
     }
 
-    fn encode_response(&self, version: &MapEpoch, out: &mut impl ByteSink) {
+    fn encode_response(&self, version: &SlotMapEpoch, out: &mut impl ByteSink) {
         (response_tag::RESPONSE_MAP, version, false).put(out);
     }
 
-    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<MapEpoch, DecodeError> {
+    fn decode_response(&self, tag: u8, input: &mut Bytes) -> Result<SlotMapEpoch, DecodeError> {
         expect_tag(tag, response_tag::RESPONSE_MAP)?;
-        input.read().map(|(version, _changed): (MapEpoch, bool)| version)
+        input.read().map(|(version, _changed): (SlotMapEpoch, bool)| version)
     }
 }
 
@@ -234,7 +234,7 @@ impl RequestRouter {
             ShardReadError::NotLeader | ShardReadError::Deadline | ShardReadError::NotOwner(_) => {
                 ServeAttemptError::Retry(None)
             }
-            ShardReadError::Overloaded => RequestRefusal::Overloaded { bound: InflightLimit::Reads }.into(),
+            ShardReadError::Overloaded => RequestRefusal::Overloaded { bound: InflightLimitKind::Reads }.into(),
             ShardReadError::TooStale(staleness) => {
                 RequestRefusal::TooStale { shard, node, staleness_ms: staleness.map(to_millis) }.into()
             }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use steadfast_codec::types::{GroupId, NodeId, ShardId};
-use steadfast_state::entry::meta::GroupPhase;
+use steadfast_state::entry::meta::GroupCreationPhase;
 use tokio::time::Instant;
 
 use super::RequestRouter;
@@ -299,7 +299,7 @@ impl RequestRouter {
         }
         let shard = target.shard.unwrap_or(ShardId::META);
         let record = target.table.shard_record(shard);
-        if record.is_none_or(|record| record.phase == GroupPhase::Creating) {
+        if record.is_none_or(|record| record.phase == GroupCreationPhase::Creating) {
             return RequestRefusal::Bootstrapping { shard };
         }
         RequestRefusal::NoLeader { shard, waited_ms: elapsed_ms(started) }

@@ -5,21 +5,23 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use steadfast_codec::DecodeError;
-use steadfast_codec::types::{Key, LeaderTerm, LogTime, MapEpoch, NodeId, ReplicaId, Revision, ShardId, TtlMs, Value};
+use steadfast_codec::types::{
+    Key, LeaderTerm, LogTime, NodeId, ReplicaId, Revision, ShardId, SlotMapEpoch, TtlMs, Value,
+};
 use steadfast_state::entry::LogCommand;
 use steadfast_state::entry::call::{CallReply, RedisCall};
 use steadfast_state::entry::meta::MetaCommand;
-use steadfast_state::entry::reply::{KeyResult, WriteResult};
-use steadfast_state::entry::request::{BatchOptions, KeyCommand, WriteRequest};
+use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
+use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
 use steadfast_state::values::zset::SortedSet;
 
 use super::forward::{decode_response, encode_request, encode_response};
 use super::incoming::ForwardedRequest;
-use super::read::{MapVersionRequest, ReadRequest, ScanRequest};
+use super::read::{ClusterMapVersionRequest, ReadRequest, ScanRequest};
 use super::request::{AttemptResult, ServeAttemptError, ShardRequest};
-use super::write::{KeylessWriteRequest, ShardChangeRequest};
+use super::write::{KeylessWriteRequest, ShardAdminCommandRequest};
 use crate::node::api::{
-    FoundKey, FreshnessGuarantee, InflightLimit, KeyContent, KeyScanRequest, ListedKey, ReadConsistency,
+    FoundKey, FreshnessGuarantee, InflightLimitKind, KeyContent, KeyScanRequest, ListedKey, ReadConsistency,
     RequestRefusal, ResponseHeader, ShardResponse, ShardScanPage, UnknownOutcomeCause, ValueOrType, ValueType,
 };
 
@@ -44,8 +46,11 @@ fn scan_request(keys_max: u32, consistency: ReadConsistency) -> ScanRequest {
     ScanRequest { shard: ShardId(3), scan, consistency }
 }
 
-fn slot_ownership_request() -> ShardChangeRequest {
-    ShardChangeRequest { shard: ShardId(3), command: LogCommand::OwnSlots { slots: Vec::new(), epoch: MapEpoch(1) } }
+fn slot_ownership_request() -> ShardAdminCommandRequest {
+    ShardAdminCommandRequest {
+        shard: ShardId(3),
+        command: LogCommand::OwnSlots { slots: Vec::new(), epoch: SlotMapEpoch(1) },
+    }
 }
 
 fn ok_response<T>(guarantee: FreshnessGuarantee, body: T) -> AttemptResult<ShardResponse<T>> {
@@ -56,7 +61,7 @@ fn ok_response<T>(guarantee: FreshnessGuarantee, body: T) -> AttemptResult<Shard
         term: LeaderTerm { number: 5, leader: ReplicaId::new(NodeId(2), 1) },
         applied: Revision(9),
         log_time: LogTime(1_000),
-        map_epoch: MapEpoch(1),
+        map_epoch: SlotMapEpoch(1),
     };
     Ok(ShardResponse::new(header, guarantee, body))
 }
@@ -82,15 +87,15 @@ fn round_trip_request(request: &impl ShardRequest) -> Result<ForwardedRequest, D
 }
 
 #[test]
-fn every_error_survives_the_wire() {
+fn every_forwarding_error_round_trips_through_its_encoding() {
     let (shard, node) = (ShardId(1), NodeId(3));
     let refusals = [
         RequestRefusal::NoCluster,
         RequestRefusal::Bootstrapping { shard },
         RequestRefusal::NoLeader { shard, waited_ms: 7 },
-        RequestRefusal::Overloaded { bound: InflightLimit::Proposals },
-        RequestRefusal::Overloaded { bound: InflightLimit::ProposalBytes },
-        RequestRefusal::Overloaded { bound: InflightLimit::Reads },
+        RequestRefusal::Overloaded { bound: InflightLimitKind::Proposals },
+        RequestRefusal::Overloaded { bound: InflightLimitKind::ProposalBytes },
+        RequestRefusal::Overloaded { bound: InflightLimitKind::Reads },
         RequestRefusal::LogFull { node },
         RequestRefusal::DiskFull { node },
         RequestRefusal::MemoryFull { node, bound_bytes: 1 << 40 },
@@ -99,7 +104,7 @@ fn every_error_survives_the_wire() {
         RequestRefusal::TooStale { shard, node, staleness_ms: None },
         RequestRefusal::TooStale { shard, node, staleness_ms: Some(9) },
         RequestRefusal::Behind { shard, node, applied: Revision(3), wanted: Revision(4) },
-        RequestRefusal::Overloaded { bound: InflightLimit::KeyWaits },
+        RequestRefusal::Overloaded { bound: InflightLimitKind::KeyWaits },
         RequestRefusal::KeyFull { node, bytes_max: 1 << 40 },
     ];
     let unknown = [
@@ -110,13 +115,13 @@ fn every_error_survives_the_wire() {
     ];
     let retries = [None, Some(node)].map(ServeAttemptError::Retry).into_iter();
     for error in retries.chain(refusals.map(Into::into)).chain(unknown.map(Into::into)) {
-        check_response_round_trip(&MapVersionRequest, &Err(error));
+        check_response_round_trip(&ClusterMapVersionRequest, &Err(error));
     }
 }
 
 /// Released nodes send and expect these bytes. The state's tests have every form of a write's result.
 #[test]
-fn response_encoding_is_stable() {
+fn forwarded_response_encoding_is_stable() {
     let header = "00000001 00000002 01 0000000000000002 0000000000000005 0000000200000001
                   0000000000000009 00000000000003e8 0000000000000001";
     let hex = |text: &str| text.replace('H', header).split_whitespace().collect::<String>();
@@ -130,7 +135,7 @@ fn response_encoding_is_stable() {
         hex("01 09 H 02 0000000000000003 01 00000001 00")
     );
     let put = WriteRequest::from(KeyCommand::Put { key: sample_key(), value: sample_value(), ttl: None });
-    let stored = KeyResult::Stored { created: true, deadline: Some(LogTime(1_007)) };
+    let stored = KeyCommandResult::Stored { created: true, deadline: Some(LogTime(1_007)) };
     assert_eq!(
         check_response_round_trip(
             &put,
@@ -139,18 +144,21 @@ fn response_encoding_is_stable() {
         hex("01 02 H 01 01 0000000000000009 01 0000000000000007")
     );
     assert_eq!(
-        check_response_round_trip(&slot_ownership_request(), &Ok((MapEpoch(1), false))),
+        check_response_round_trip(&slot_ownership_request(), &Ok((SlotMapEpoch(1), false))),
         hex("01 05 0000000000000001")
     );
     let command = LogCommand::Meta(MetaCommand::Joined { node: NodeId(2) });
-    let change = ShardChangeRequest { shard: ShardId::META, command };
-    assert_eq!(check_response_round_trip(&change, &Ok((MapEpoch(7), true))), hex("01 06 0000000000000007 01"));
-    assert_eq!(check_response_round_trip(&MapVersionRequest, &Ok(MapEpoch(7))), hex("01 06 0000000000000007 00"));
+    let change = ShardAdminCommandRequest { shard: ShardId::META, command };
+    assert_eq!(check_response_round_trip(&change, &Ok((SlotMapEpoch(7), true))), hex("01 06 0000000000000007 01"));
+    assert_eq!(
+        check_response_round_trip(&ClusterMapVersionRequest, &Ok(SlotMapEpoch(7))),
+        hex("01 06 0000000000000007 00")
+    );
 }
 
 #[test]
-fn a_response_to_another_request_is_refused() {
-    let bytes = encode_response(&MapVersionRequest, &Ok(MapEpoch(7)));
+fn forwarded_response_of_the_wrong_kind_is_refused() {
+    let bytes = encode_response(&ClusterMapVersionRequest, &Ok(SlotMapEpoch(7)));
     let refused = DecodeError::UnknownTag { what: "verdict", tag: 6 };
     assert_eq!(decode_response(&read_request(sample_key()), bytes), Err(refused));
 }
@@ -167,7 +175,7 @@ fn read_results_round_trip() {
 }
 
 #[test]
-fn pages_survive_the_wire() {
+fn forwarded_scan_pages_round_trip_through_their_encoding() {
     let listed = |kind, content| ListedKey {
         key: Bytes::from_static(b"k"),
         kind,
@@ -187,7 +195,7 @@ fn pages_survive_the_wire() {
         (STALE, last(), &strings[..1]),
         (FreshnessGuarantee::Linearizable, None, &sets[..]),
     ] {
-        let (applied, log_time, epoch) = (Revision(3), LogTime(4), MapEpoch(5));
+        let (applied, log_time, epoch) = (Revision(3), LogTime(4), SlotMapEpoch(5));
         let page = ShardScanPage { keys: keys.to_vec(), covered_up_to, applied, log_time, epoch };
         check_response_round_trip(&scan_request(1, ReadConsistency::Linearizable), &ok_response(guarantee, page));
     }
@@ -210,9 +218,9 @@ fn every_read_consistency_round_trips() {
 #[test]
 fn forwarded_change_must_name_a_shard_and_no_key() {
     assert_eq!(round_trip_request(&slot_ownership_request()), Ok(ForwardedRequest::Change(slot_ownership_request())));
-    assert_eq!(round_trip_request(&MapVersionRequest), Ok(ForwardedRequest::MapVersion));
+    assert_eq!(round_trip_request(&ClusterMapVersionRequest), Ok(ForwardedRequest::MapVersion));
     let keyless = |request| KeylessWriteRequest { shard: ShardId(3), request };
-    let empty = WriteRequest::batch(Vec::new(), [], BatchOptions::default());
+    let empty = WriteRequest::batch(Vec::new(), [], BatchExecutionContext::default());
     let refused = Err(DecodeError::OutOfBounds { what: "kind of command" });
     assert_eq!(round_trip_request(&empty), refused);
     assert_eq!(round_trip_request(&keyless(empty.clone())), Ok(ForwardedRequest::Keyless(keyless(empty))));
@@ -232,7 +240,7 @@ fn forwarded_scan_over_the_key_limit_is_rejected() {
 }
 
 #[test]
-fn request_forwarded_twice_is_refused() {
+fn decoding_refuses_a_forwarded_request_with_two_hops() {
     let bytes = encode_request(&read_request(sample_key()), LEFT);
     assert_eq!(bytes[..], [1, 1, 0, 0, 5, 220, 1, 0, 0, 1, b'k']);
     let mut hopped = BytesMut::from(&bytes[..]);

@@ -1,7 +1,7 @@
 //! Requests that go through a shard's log.
 
 use bytes::Bytes;
-use steadfast_codec::types::{MapEpoch, ShardId};
+use steadfast_codec::types::{ShardId, SlotMapEpoch};
 use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode};
 use steadfast_state::entry::call::ScriptTimeLimit;
 use steadfast_state::entry::reply::{CommandReply, CommandResult, WriteResult};
@@ -15,7 +15,8 @@ use super::forward::{expect_tag, request_tag, response_tag};
 use super::request::{AttemptResult, ServeAttemptError, ShardDestination, ShardRequest};
 use crate::mutant::Mutant;
 use crate::node::api::{
-    FreshnessGuarantee, InflightLimit, RequestRefusal, ResponseHeader, ShardResponse, UnknownOutcomeCause, WriteTimings,
+    FreshnessGuarantee, InflightLimitKind, RequestRefusal, ResponseHeader, ShardResponse, UnknownOutcomeCause,
+    WriteTimings,
 };
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
@@ -31,7 +32,7 @@ pub(crate) struct KeylessWriteRequest {
 
 /// Changes what a shard owns, or its map. Nodes ask this of one another; no client can.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ShardChangeRequest {
+pub(crate) struct ShardAdminCommandRequest {
     pub(crate) shard: ShardId,
     /// Not a write.
     pub(crate) command: LogCommand,
@@ -103,9 +104,9 @@ impl ShardRequest for KeylessWriteRequest {
     }
 }
 
-impl ShardRequest for ShardChangeRequest {
+impl ShardRequest for ShardAdminCommandRequest {
     /// The version of the map or of the shard's slots, and whether the map changed.
-    type Response = (MapEpoch, bool);
+    type Response = (SlotMapEpoch, bool);
 
     fn destination(&self) -> ShardDestination {
         ShardDestination::Shard(self.shard)
@@ -162,7 +163,7 @@ impl RequestRouter {
             return Ok(response);
         }
         let tried = shard.dry_run_scripts(request, deadline).await;
-        let script_time = tried.ok_or_else(|| overloaded_error(InflightLimit::Proposals))?;
+        let script_time = tried.ok_or_else(|| overloaded_error(InflightLimitKind::Proposals))?;
         self.write(shard, request.clone().with_script_time(script_time), deadline).await
     }
 
@@ -196,13 +197,13 @@ impl RequestRouter {
         shard.write(command, room, deadline).await.map_err(|error| match error {
             // A majority is there: what held it up were the writes before it.
             ProposalError::ExpiredInQueue if self.replicas.is_confirmed_leader(shard) => {
-                overloaded_error(InflightLimit::Proposals)
+                overloaded_error(InflightLimitKind::Proposals)
             }
             ProposalError::NotLeader | ProposalError::ExpiredInQueue => ServeAttemptError::Retry(None),
-            ProposalError::TooManyCommands => overloaded_error(InflightLimit::Proposals),
-            ProposalError::TooManyBytes => overloaded_error(InflightLimit::ProposalBytes),
+            ProposalError::TooManyCommands => overloaded_error(InflightLimitKind::Proposals),
+            ProposalError::TooManyBytes => overloaded_error(InflightLimitKind::ProposalBytes),
             ProposalError::Unconfirmed if Mutant::TimeoutAsFailure.is_enabled() => {
-                overloaded_error(InflightLimit::Proposals)
+                overloaded_error(InflightLimitKind::Proposals)
             }
             ProposalError::Unconfirmed => {
                 UnknownOutcomeCause::Deadline { shard: id, waited_ms: elapsed_ms(started) }.into()
@@ -230,6 +231,6 @@ impl RequestRouter {
     }
 }
 
-fn overloaded_error(bound: InflightLimit) -> ServeAttemptError {
+fn overloaded_error(bound: InflightLimitKind) -> ServeAttemptError {
     RequestRefusal::Overloaded { bound }.into()
 }

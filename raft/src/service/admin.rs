@@ -1,8 +1,8 @@
 //! What operators ask of a [`Node`]: bootstrap, membership changes, leader transfers and snapshots.
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{LogPosition, MapEpoch, NodeId, OperationId, ShardId};
-use steadfast_state::entry::membership::MapDecision;
+use steadfast_codec::types::{LogPosition, MembershipOperationId, NodeId, ShardId, SlotMapEpoch};
+use steadfast_state::entry::membership::ClusterMapDecision;
 use steadfast_state::entry::meta::MetaCommand;
 use tokio::time::{Instant, timeout_at};
 
@@ -32,7 +32,7 @@ impl Node {
     pub async fn plan_membership_change(
         &self,
         asked: &MembershipChangeRequest,
-        planned: Option<MapEpoch>,
+        planned: Option<SlotMapEpoch>,
         deadline: Instant,
     ) -> Result<PlacementPlan, MembershipChangeError> {
         let (_, plan) = self.inner.membership.plan_change(asked, planned, deadline).await?;
@@ -45,7 +45,7 @@ impl Node {
         &self,
         asked: &MembershipChangeRequest,
         by: &str,
-        planned: Option<MapEpoch>,
+        planned: Option<SlotMapEpoch>,
         deadline: Instant,
     ) -> Result<MembershipOperationProgress, MembershipChangeError> {
         for _ in 0..REPLAN_ATTEMPTS_MAX {
@@ -54,12 +54,12 @@ impl Node {
                 return Err(MembershipChangeError::Unsafe(plan));
             }
             let history_max = limits::OPERATIONS_KEPT_MAX;
-            let decision = MapDecision::Begin { request, requested_by: by.to_owned(), history_max };
+            let decision = ClusterMapDecision::Begin { request, requested_by: by.to_owned(), history_max };
             let command = MetaCommand::Decide { at: plan.map_version, decision: Box::new(decision) };
             let begun = self.inner.router.change_map(command, deadline).await;
             let (version, changed) = begun.map_err(|error| map_request_error(&error))?;
             if changed {
-                return self.operation_progress(OperationId(version.0)).ok_or_else(|| {
+                return self.operation_progress(MembershipOperationId(version.0)).ok_or_else(|| {
                     MembershipChangeError::Unknown(format!("operation {version} has probably started"))
                 });
             }
@@ -83,7 +83,7 @@ impl Node {
     }
 
     /// Returns how far an operation has come, as far as this node knows.
-    pub fn operation_progress(&self, operation: OperationId) -> Option<MembershipOperationProgress> {
+    pub fn operation_progress(&self, operation: MembershipOperationId) -> Option<MembershipOperationProgress> {
         self.inner.membership.operation_progress(self.inner.ctx.routing_table().cluster_map(), operation)
     }
 

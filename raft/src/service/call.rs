@@ -12,7 +12,7 @@ use steadfast_state::commands::key::delete::DELPREFIX;
 use steadfast_state::commands::key::exists::{DBSIZE, RANDOMKEY};
 use steadfast_state::commands::key::sort;
 use steadfast_state::entry::call::{CallReply, RedisCall};
-use steadfast_state::entry::request::{BatchOptions, Condition, KeyCommand, Predicate, WriteRequest};
+use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::permissions::{AccessDenied, CommandPermission, RequiredAccess};
 use tokio::time::Instant;
@@ -102,7 +102,7 @@ impl Node {
         deadline: Instant,
     ) -> Result<ShardResponse<Vec<CallReply>>, RequestError> {
         if calls.iter().any(RedisCall::is_write) {
-            let mut batch = WriteRequest::batch(Vec::new(), calls.drain(..), BatchOptions::default());
+            let mut batch = WriteRequest::batch(Vec::new(), calls.drain(..), BatchExecutionContext::default());
             let response = self.write(&mut batch, deadline).await;
             calls.extend(batch.commands.into_iter().filter_map(KeyCommand::into_call));
             return Ok(response?.map(|it| it.into_outputs().expect("it has no conditions")));
@@ -124,14 +124,14 @@ impl Node {
     }
 
     /// Runs calls of one shard as `EXEC` does. `None`: a watched key has changed, even if it was changed back.
-    /// If a limit undid them, there is one reply for all: see [`limit::find_abort_error`].
+    /// If a limit undid them, there is one reply for all: see [`steadfast_state::limit::find_abort_error`].
     pub async fn exec_transaction(
         &self,
         watched: Vec<Condition>,
         calls: Vec<RedisCall>,
         deadline: Instant,
     ) -> Result<Option<Vec<CallReply>>, RequestError> {
-        let options = BatchOptions { is_transaction: true, ..BatchOptions::default() };
+        let options = BatchExecutionContext { is_transaction: true, ..BatchExecutionContext::default() };
         let mut batch = WriteRequest::batch(watched, calls, options);
         Ok(self.write(&mut batch, deadline).await?.body.into_outputs())
     }

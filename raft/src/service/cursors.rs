@@ -1,4 +1,4 @@
-//! The cursors of `SCAN`: numbers that stand for the position of a [`KeyIterator`], valid on any node.
+//! The cursors of `SCAN`: numbers that stand for the position of a [`ClusterKeyIterator`], valid on any node.
 //!
 //! Clients parse a cursor as a number, some as a double, so it cannot hold a key. It holds the
 //! shard and a hash of the key at which the walk resumes. A node finds that key
@@ -22,11 +22,11 @@ use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use steadfast_codec::types::{GroupId, ShardId};
-use steadfast_codec::{ByteSink, Bytes16Format, Decode, Encode, FieldFormat, OptionFormat, limits};
+use steadfast_codec::{ByteSink, CustomFieldCodec, Decode, Encode, OptionalValueCodec, U16PrefixedBytesCodec, limits};
 use tokio::time::timeout;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::walk::KeyIterator;
+use super::walk::ClusterKeyIterator;
 use crate::node::api::{ListedKey, RequestError};
 use crate::service::Node;
 use crate::transport::frame::{PeerRequestKind, PeerRequestRefusal};
@@ -110,7 +110,7 @@ impl Node {
     /// Moves a walk to the position that a cursor stands for.
     async fn seek_to_cursor(
         &self,
-        walk: &mut KeyIterator,
+        walk: &mut ClusterKeyIterator,
         numbering: &ScanCursorCodec,
         cursor: u64,
     ) -> Result<(), ScanCursorError> {
@@ -145,7 +145,7 @@ impl Node {
             .collect();
         while let Some(response) = responses.next().await {
             if let Ok(Ok(mut response)) = response
-                && let Ok(Some(key)) = OptionFormat(Bytes16Format).get(&mut response)
+                && let Ok(Some(key)) = OptionalValueCodec(U16PrefixedBytesCodec).get(&mut response)
             {
                 return Some(key);
             }
@@ -173,7 +173,7 @@ impl ScanCursors {
     pub(crate) fn handle_cursor_lookup(&self, body: Bytes) -> Result<Bytes, PeerRequestRefusal> {
         let cursor = u64::from_versioned(body, VERSION, "a request for a cursor")?;
         let mut response = BytesMut::new();
-        OptionFormat(Bytes16Format).put(&self.lock_cache().redeem(cursor), &mut response);
+        OptionalValueCodec(U16PrefixedBytesCodec).put(&self.lock_cache().redeem(cursor), &mut response);
         Ok(response.freeze())
     }
 
@@ -237,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cursor_fits_a_double_and_names_its_shard() {
+    fn scan_cursor_fits_a_double_and_names_its_shard() {
         for shards in [1, 6, limits::SHARDS_MAX] {
             let numbering = ScanCursorCodec { all_shards: (1..=shards).map(ShardId).collect(), seed: 7 };
             for number in 0..1_000_u32 {
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn cursor_of_a_key_is_the_same_in_every_build() {
+    fn scan_cursor_of_a_key_is_the_same_in_every_build() {
         let numbering = ScanCursorCodec { all_shards: (1..=6).map(ShardId).collect(), seed: 7 };
         assert_eq!(numbering.cursor_for(ShardId(2), b"cart/42"), 5_143_769_319_331_181);
     }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::NodeInner;
 use crate::cluster::membership::upgrade::check_release;
 use crate::replica::{Shard, network};
-use crate::transport::exchange::{LeaderEligibility, StatusExchange};
+use crate::transport::exchange::{LeaderEligibility, PeerStatusMessage};
 use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 use crate::transport::{IncomingPeerRequest, TransportCallbacks};
 
@@ -36,7 +36,7 @@ pub(crate) fn transport_callbacks(inner: &Arc<NodeInner>) -> TransportCallbacks 
         }),
         make_exchange: Arc::new(move || match tell.upgrade() {
             Some(inner) => inner.monitor.build_status_exchange(),
-            None => StatusExchange { eligibility: LeaderEligibility::Draining, ..exchange.build_status_exchange() },
+            None => PeerStatusMessage { eligibility: LeaderEligibility::Draining, ..exchange.build_status_exchange() },
         }),
         on_exchange: Arc::new(move |node, exchange| match take.upgrade() {
             Some(inner) => inner.monitor.receive_status_exchange(node, exchange),

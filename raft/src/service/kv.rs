@@ -6,8 +6,8 @@ use rand::RngExt as _;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, ReleaseVersion, ShardId};
 use steadfast_state::entry::call::{CallReply, ScriptPublishedMessage};
-use steadfast_state::entry::reply::{KeyResult, WriteResult};
-use steadfast_state::entry::request::{BatchOptions, Predicate, RequestMode, WriteRequest};
+use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
+use steadfast_state::entry::request::{BatchExecutionContext, Predicate, WriteAtomicityMode, WriteRequest};
 use steadfast_state::failure::FailureKind;
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use tokio::time::Instant;
@@ -50,9 +50,9 @@ impl Node {
             rights.check_request(request)?;
             Ok(request.has_scripts().then(|| rights.clone()))
         })?;
-        if let RequestMode::Batch(options) = &mut request.mode {
+        if let WriteAtomicityMode::Batch(options) = &mut request.mode {
             let (is_transaction, script_rights) = (options.is_transaction, script_rights.flatten());
-            *options = BatchOptions { is_transaction, script_rights, ..self.batch_options() };
+            *options = BatchExecutionContext { is_transaction, script_rights, ..self.batch_options() };
             // The log would not have these, and a leader must not run scripts by other rules than it logs.
             if options.release < ReleaseVersion::V0_3 {
                 options.is_transaction = false;
@@ -70,13 +70,13 @@ impl Node {
         Ok(response)
     }
 
-    pub(super) fn batch_options(&self) -> BatchOptions {
-        BatchOptions {
+    pub(super) fn batch_options(&self) -> BatchExecutionContext {
+        BatchExecutionContext {
             release: self.cluster_release(),
             output_bytes_max: u32::try_from(limits::REPLY_BYTES_MAX).expect("a few MiB"),
             visits_max: u32::try_from(limits::VISITS_MAX).expect("a few million"),
             seed: runtime::task_rng().random(),
-            ..BatchOptions::default()
+            ..BatchExecutionContext::default()
         }
     }
 
@@ -89,7 +89,7 @@ impl Node {
     async fn handle_script_effects(&self, result: &mut WriteResult) {
         let WriteResult::Executed { results, .. } = result else { return };
         for result in results {
-            let KeyResult::Output(output) = result else { continue };
+            let KeyCommandResult::Output(output) = result else { continue };
             if output.failed_with(FailureKind::NoPermission) {
                 self.report_denied(&AccessDenied::Key("EVAL"));
             }

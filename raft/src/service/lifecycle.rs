@@ -23,7 +23,7 @@ use crate::node::api::ForwardingMode;
 use crate::node::context::NodeContext;
 use crate::node::directory::{self, DataDirectory};
 use crate::node::leaders::LeaderBalancer;
-use crate::node::replicas::{LocalReplicas, LogOwners};
+use crate::node::replicas::{LocalReplicas, LogOwnerReplicaByGroup};
 use crate::node::{NodeConfig, NodeIo, NodeStartError};
 use crate::routing::{RequestRouter, confirm};
 use crate::sys::disk::is_transient;
@@ -147,19 +147,19 @@ impl Node {
 async fn open_data_files(
     config: &NodeConfig,
     seams: &NodeIo,
-) -> Result<(DataDirectory, LogOwners, WalWriter), NodeStartError> {
+) -> Result<(DataDirectory, LogOwnerReplicaByGroup, WalWriter), NodeStartError> {
     let random = Xoshiro256PlusPlus::seed_from_u64(runtime::task_rng().random());
     let (config, seams, thread) = (config.clone(), seams.clone(), seams.disk.blocking_thread());
     let opening = move || {
         let (directory, writer) = directory::open_data_directory(&config, &seams, random)?;
-        let log_owners = LogOwners::open(&*seams.disk, &config.data);
+        let log_owners = LogOwnerReplicaByGroup::open(&*seams.disk, &config.data);
         Ok((directory, log_owners.map_err(|error| NodeStartError(error.to_string()))?, writer))
     };
     thread.run(opening).await
 }
 
 impl NodeInner {
-    fn new(ctx: NodeContext, log_owners: LogOwners) -> Self {
+    fn new(ctx: NodeContext, log_owners: LogOwnerReplicaByGroup) -> Self {
         let shared = Arc::new(ctx);
         let ctx = || Arc::clone(&shared);
         let shared = Arc::new(LocalReplicas::new(ctx(), log_owners));

@@ -34,7 +34,7 @@ use self::watch::ChangeFeed;
 use crate::cluster::bootstrap::ClusterBootstrapper;
 use crate::cluster::membership::MembershipManager;
 use crate::cluster::status::StatusMonitor;
-use crate::node::NodeSettings;
+use crate::node::NodeTuning;
 use crate::node::api::ForwardingMode;
 use crate::node::context::NodeContext;
 use crate::node::leaders::LeaderBalancer;
@@ -88,7 +88,7 @@ impl Node {
         &self.inner.ctx.config.token
     }
 
-    pub fn settings(&self) -> &NodeSettings {
+    pub fn settings(&self) -> &NodeTuning {
         &self.inner.ctx.config.settings
     }
 

@@ -156,7 +156,7 @@ fn merge_shard_pages(scanned: Vec<ShardResponse<ShardScanPage>>, keys_max: usize
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use steadfast_codec::types::{LeaderTerm, LogTime, MapEpoch, NodeId, Revision};
+    use steadfast_codec::types::{LeaderTerm, LogTime, NodeId, Revision, SlotMapEpoch};
     use steadfast_state::values::collection::ValueType;
 
     use super::*;
@@ -176,14 +176,14 @@ mod tests {
             term: LeaderTerm::default(),
             applied: Revision(1),
             log_time: LogTime(1),
-            map_epoch: MapEpoch(1),
+            map_epoch: SlotMapEpoch(1),
         };
         let page = ShardScanPage {
             keys: keys.iter().map(listed).collect(),
             covered_up_to: upto.map(|key| Bytes::from_static(key.as_bytes())),
             applied: Revision(1),
             log_time: LogTime(1),
-            epoch: MapEpoch(1),
+            epoch: SlotMapEpoch(1),
         };
         ShardResponse::new(header, FreshnessGuarantee::Linearizable, page)
     }

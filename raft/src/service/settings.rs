@@ -23,8 +23,8 @@ use tokio::time::{Instant, sleep};
 use crate::node::api::{ForwardingMode, NodeReport, RequestError, RequestRefusal, UnknownOutcomeCause};
 use crate::node::context::RoutingTable;
 use crate::node::elapsed_ms;
-use crate::routing::read::MapVersionRequest;
-use crate::routing::write::ShardChangeRequest;
+use crate::routing::read::ClusterMapVersionRequest;
+use crate::routing::write::ShardAdminCommandRequest;
 use crate::service::{Node, NodeInner};
 
 const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -134,7 +134,7 @@ impl Node {
 
     /// Returns a map that has every change of settings that was acknowledged before.
     async fn settings_linearizable(&self, deadline: Instant) -> Result<Arc<RoutingTable>, RequestError> {
-        let version = self.inner.router.serve(&MapVersionRequest, ForwardingMode::Proxy, deadline).await?;
+        let version = self.inner.router.serve(&ClusterMapVersionRequest, ForwardingMode::Proxy, deadline).await?;
         if self.inner.router.wait_for_map(version, deadline).await {
             return Ok(self.inner.ctx.routing_table());
         }
@@ -210,7 +210,7 @@ async fn copy_namespaces(
     let command = LogCommand::Meta(MetaCommand::Namespaces(namespaces.per_shard_share(data_shards).into()));
     let started = Instant::now();
     let copies = shards.into_iter().map(|shard| {
-        let change = ShardChangeRequest { shard, command: command.clone() };
+        let change = ShardAdminCommandRequest { shard, command: command.clone() };
         async move {
             inner.router.serve(&change, ForwardingMode::Proxy, deadline).await.map(drop).map_err(|error| {
                 tracing::info!(%shard, %error, "the shard lacks the latest namespaces");

@@ -12,13 +12,13 @@ use tokio::time::sleep;
 
 use super::Node;
 use crate::cluster::status::cache::{
-    KEYS_PER_STEP, KeyRanking, NodeCacheStats, RankedKey, RemovedKeyCounts, SCAN_PAUSE,
+    EvictedExpiredCounts, KEYS_PER_STEP, NodeCacheStats, RankedKey, SCAN_PAUSE, TopKeysMetric,
 };
 use crate::cluster::status::health::{ClusterProblems, RunningImportGuard};
 use crate::cluster::status::metrics::LabelPair;
 use crate::node::api::{LocalClusterStatus, NodeReport, RoutingInfo, ShardReport};
 use crate::replica::Shard;
-use crate::replica::namespaces::NamespaceCounts;
+use crate::replica::namespaces::NamespaceCacheStats;
 use crate::transport::exchange::ClientPorts;
 
 impl Node {
@@ -105,15 +105,15 @@ impl Node {
 
     /// Returns the `count` top keys of the shards led here, highest first. Scans all keys, in
     /// steps.
-    pub async fn top_keys(&self, rank: KeyRanking, count: usize) -> Vec<RankedKey> {
+    pub async fn top_keys(&self, rank: TopKeysMetric, count: usize) -> Vec<RankedKey> {
         let mut top = BTreeSet::new();
         for shard in self.local_data_shards().into_iter().filter(Shard::is_leader) {
             let mut from = Some(Vec::new());
             while let Some(key) = from {
                 from = shard.content().state.visit_key_sizes(&key, KEYS_PER_STEP, |stored, bytes, uses| {
                     let weight = match rank {
-                        KeyRanking::Bytes => (bytes, uses.into()),
-                        KeyRanking::Uses => (uses.into(), bytes),
+                        TopKeysMetric::Bytes => (bytes, uses.into()),
+                        TopKeysMetric::Uses => (uses.into(), bytes),
                     };
                     let last = top.first().map(|it: &RankedKey| it.weight);
                     if top.len() < count || last < Some(weight) {
@@ -130,8 +130,8 @@ impl Node {
     }
 
     /// Returns how many keys the local replicas have evicted or expired since the start.
-    pub fn removed_key_counts(&self) -> RemovedKeyCounts {
-        let mut sum = RemovedKeyCounts::default();
+    pub fn removed_key_counts(&self) -> EvictedExpiredCounts {
+        let mut sum = EvictedExpiredCounts::default();
         for counts in self.inner.replicas.all().iter().map(Shard::stats) {
             sum.evicted += counts.evicted;
             sum.expired += counts.expired;
@@ -140,8 +140,8 @@ impl Node {
     }
 
     /// Returns per namespace this node's reads, and the keys of the shards that it leads.
-    pub fn namespace_counts(&self) -> BTreeMap<String, NamespaceCounts> {
-        let mut sums = BTreeMap::<String, NamespaceCounts>::new();
+    pub fn namespace_counts(&self) -> BTreeMap<String, NamespaceCacheStats> {
+        let mut sums = BTreeMap::<String, NamespaceCacheStats>::new();
         for shard in self.local_data_shards() {
             for (name, counts) in shard.namespace_counts() {
                 let sum = sums.entry(name).or_default();

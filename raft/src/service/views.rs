@@ -19,7 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::RngExt as _;
 use steadfast_codec::types::{GroupId, Key, LogTime, NodeId, ReleaseVersion, Revision, ShardId, TtlMs};
-use steadfast_codec::{Decode, Encode, LIST32, OptionFormat, layout};
+use steadfast_codec::{Decode, Encode, LIST32, OptionalValueCodec, layout};
 use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -62,12 +62,12 @@ pub enum CollectionViewError {
 
 /// A view of a collection. Dropping it frees the view.
 #[derive(Debug)]
-pub struct CollectionView {
+pub struct CollectionSnapshotHandle {
     node: Node,
     key: Key,
     /// The node that keeps the view, and the group of its replica.
     holder: (NodeId, GroupId),
-    opened: OpenedViewInfo,
+    opened: OpenedCollectionViewInfo,
     /// The index of the next item. `None`: all were read.
     next: Option<u64>,
 }
@@ -80,7 +80,7 @@ enum CollectionViewRequest {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct OpenedViewInfo {
+struct OpenedCollectionViewInfo {
     view: u64,
     kind: ValueType,
     expires_in_ms: Option<u64>,
@@ -91,8 +91,8 @@ layout!(enum CollectionViewRequest, "request for a view" {
     2 => Read { view, start },
     3 => Close { view },
 });
-layout!(struct OpenedViewInfo { view, kind, expires_in_ms });
-layout!(struct CollectionItemPage { next, elements: LIST32, field_deadlines: OptionFormat(LIST32) });
+layout!(struct OpenedCollectionViewInfo { view, kind, expires_in_ms });
+layout!(struct CollectionItemPage { next, elements: LIST32, field_deadlines: OptionalValueCodec(LIST32) });
 
 pub(crate) struct CollectionViewStore {
     ctx: Arc<NodeContext>,
@@ -121,7 +121,7 @@ impl Node {
         key: Key,
         seen: &ResponseHeader,
         deadline: Instant,
-    ) -> Result<Option<CollectionView>, CollectionViewError> {
+    ) -> Result<Option<CollectionSnapshotHandle>, CollectionViewError> {
         self.authorize(|rights| rights.check_access(&CommandPermission::DUMP, [key.as_bytes()]))?;
         let request = CollectionViewRequest::Open { key: key.clone(), min_applied: seen.applied };
         loop {
@@ -130,8 +130,8 @@ impl Node {
                 match self.send_view_request(holder, &request, Instant::now() + OPEN_TIMEOUT).await {
                     Ok(opened) => {
                         let (node, next) = (self.clone(), Some(0));
-                        let opened: Option<OpenedViewInfo> = opened;
-                        return Ok(opened.map(|opened| CollectionView { node, key, holder, opened, next }));
+                        let opened: Option<OpenedCollectionViewInfo> = opened;
+                        return Ok(opened.map(|opened| CollectionSnapshotHandle { node, key, holder, opened, next }));
                     }
                     Err(refused) if refused.reason == PeerRefusalReason::Overloaded => {
                         error = CollectionViewError::Overloaded;
@@ -184,7 +184,7 @@ impl Node {
     }
 }
 
-impl CollectionView {
+impl CollectionSnapshotHandle {
     pub fn kind(&self) -> ValueType {
         self.opened.kind
     }
@@ -218,7 +218,7 @@ impl CollectionView {
     }
 }
 
-impl Drop for CollectionView {
+impl Drop for CollectionSnapshotHandle {
     fn drop(&mut self) {
         let ((node, group), view, inner) = (self.holder, self.opened.view, &self.node.inner);
         if node == inner.ctx.node_id() {
@@ -258,7 +258,7 @@ impl CollectionViewStore {
         group: GroupId,
         key: &Key,
         min_applied: Revision,
-    ) -> Result<Option<OpenedViewInfo>, PeerRequestRefusal> {
+    ) -> Result<Option<OpenedCollectionViewInfo>, PeerRequestRefusal> {
         let behind = || {
             let text = format!("{} has no up-to-date replica of {group}", self.ctx.node_id());
             PeerRequestRefusal::new(PeerRefusalReason::NotNow, text)
@@ -284,7 +284,7 @@ impl CollectionViewStore {
         if !std::mem::replace(&mut table.has_sweeper, true) {
             self.ctx.tasks.add(runtime::spawn(sweep_idle_views(Arc::downgrade(&self.table))));
         }
-        Ok(Some(OpenedViewInfo { view, kind, expires_in_ms: expires_in.map(|ttl| ttl.0) }))
+        Ok(Some(OpenedCollectionViewInfo { view, kind, expires_in_ms: expires_in.map(|ttl| ttl.0) }))
     }
 
     fn read_page(&self, view: u64, start: u64) -> Result<CollectionItemPage, PeerRequestRefusal> {

@@ -14,7 +14,7 @@ use crate::node::elapsed_ms;
 use crate::service::Node;
 
 #[derive(Clone, Debug)]
-pub struct KeyIterator {
+pub struct ClusterKeyIterator {
     node: Node,
     /// The shards that it covers, ascending.
     pub(crate) shards: Vec<ShardId>,
@@ -29,12 +29,12 @@ pub struct KeyIterator {
 
 impl Node {
     /// Starts to iterate over the keys with `prefix`: all, or without forwarding those led here.
-    pub async fn iterate_keys(&self, prefix: &[u8]) -> Result<KeyIterator, RequestError> {
+    pub async fn iterate_keys(&self, prefix: &[u8]) -> Result<ClusterKeyIterator, RequestError> {
         let prefixes = self.permitted_prefixes(&CommandPermission::SCAN, prefix)?;
         if self.forwarding != ForwardingMode::Proxy {
             self.wait_for_leaders().await.map_err(RequestError::NotApplied)?;
         }
-        Ok(KeyIterator {
+        Ok(ClusterKeyIterator {
             // A shard whose leader moves away during a page is still read.
             node: self.with_forwarding(ForwardingMode::Proxy),
             shards: self.shards_in_scope().map_err(RequestError::NotApplied)?,
@@ -65,7 +65,7 @@ impl Node {
     }
 }
 
-impl KeyIterator {
+impl ClusterKeyIterator {
     /// Returns the shard and the key at which it resumes. `None`: it is complete.
     pub fn position(&self) -> Option<(ShardId, &Bytes)> {
         Some((*self.shards.get(self.shard_index)?, &self.from))

@@ -37,11 +37,11 @@ pub(crate) use self::manifest::read_all_chunks;
 pub use self::manifest::{SnapshotChunkHasher, SnapshotManifest, verify_snapshot};
 pub use self::plain::PlainSnapshotStore;
 pub use self::sled::SledSnapshotStore;
-pub use crate::sys::disk::DiskThread;
+pub use crate::sys::disk::DiskIoThreadMode;
 
 pub trait SnapshotStore: fmt::Debug + Send + Sync + 'static {
     /// Returns the thread for the calls below, and for those of writers and readers.
-    fn blocking_thread(&self) -> DiskThread;
+    fn blocking_thread(&self) -> DiskIoThreadMode;
     /// Removes what a crash left half written, in all groups. It would also remove snapshots being written or read, so
     /// call it at startup, before either.
     fn remove_unpublished(&self) -> io::Result<()>;

@@ -15,7 +15,8 @@ use steadfast_codec::types::{GroupId, LogPosition};
 use super::folder::{SnapshotDirectory, read_snapshot_file};
 use super::manifest::{SEALED_BYTES_MAX, check_publishable, decode_and_check_manifest, seal_chunk, unseal_chunk};
 use super::{
-    DiskThread, SnapshotChunkHasher, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore, SnapshotWriter,
+    DiskIoThreadMode, SnapshotChunkHasher, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore,
+    SnapshotWriter,
 };
 use crate::sys::disk::Disk;
 
@@ -36,8 +37,8 @@ impl PlainSnapshotStore {
 }
 
 impl SnapshotStore for PlainSnapshotStore {
-    fn blocking_thread(&self) -> DiskThread {
-        DiskThread::Runtime
+    fn blocking_thread(&self) -> DiskIoThreadMode {
+        DiskIoThreadMode::Runtime
     }
 
     fn remove_unpublished(&self) -> io::Result<()> {

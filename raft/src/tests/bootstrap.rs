@@ -3,10 +3,10 @@
 use steadfast_codec::types::{LeaderTerm, ReplicaId, Vote};
 
 use super::*;
-use crate::transport::bootstrap::ReleaseClaimRequest;
+use crate::transport::bootstrap::BootstrapUnclaimRequest;
 
 fn release_request_body(cluster: u128) -> Bytes {
-    ReleaseClaimRequest { cluster: ClusterId(cluster) }.encode()
+    BootstrapUnclaimRequest { cluster: ClusterId(cluster) }.encode()
 }
 
 impl SimHost {
@@ -77,7 +77,7 @@ fn claimed_node_that_cannot_join_is_not_reported_free() {
 }
 
 #[test]
-fn claimed_node_is_not_free_after_its_disk_failed() {
+fn bootstrap_does_not_report_a_claimed_node_free_after_disk_failure() {
     with_hosts(1, |hosts, _fabric| async move {
         let inner = &hosts[0].node.inner;
         hosts[0].disk.fail_next_sync();
@@ -119,7 +119,7 @@ fn bootstrap_twice_concurrently(later: Duration) {
             // takes eight ways of 20 ms, to connect, to shake hands twice and to be asked.
             sleep(Duration::from_millis(350)).await;
             let freed = hosts[2].node.inner.bootstrap.handle_release(release_request_body(9)).await;
-            assert_eq!(freed, Ok(ClaimResponse::Done));
+            assert_eq!(freed, Ok(BootstrapClaimResponse::Done));
         };
         let (first, second, ()) = tokio::join!(hosts[0].bootstrap(&[0, 1, 2]), second, free);
         assert!(first.is_err(), "{later:?}: host 2 was another's");
@@ -161,7 +161,7 @@ fn coordinator_is_not_released_during_its_own_bootstrap() {
         assert_eq!(refused.reason, PeerRefusalReason::NotNow);
         assert!(hosts[1].is_claimed());
         drop(turn);
-        assert_eq!(inner.bootstrap.handle_release(release_request_body(7)).await, Ok(ClaimResponse::Done));
+        assert_eq!(inner.bootstrap.handle_release(release_request_body(7)).await, Ok(BootstrapClaimResponse::Done));
         assert!(!hosts[1].is_claimed());
     });
 }
@@ -255,7 +255,7 @@ fn claim_release_for_another_cluster_leaves_the_replica_alone() {
         let inner = &hosts[1].node.inner;
         assert!(inner.replicas.get(ShardId::META).is_some(), "it was claimed");
         let cluster = ClusterId(1);
-        let body = ReleaseClaimRequest { cluster }.encode();
+        let body = BootstrapUnclaimRequest { cluster }.encode();
         inner.bootstrap.handle_release(body).await.expect("it is answered");
         assert!(inner.replicas.get(ShardId::META).is_some(), "it is still claimed");
     });
@@ -282,7 +282,7 @@ fn concurrent_joins_open_only_one_replica() {
 }
 
 #[test]
-fn a_claim_that_could_not_be_released_is_not_forgotten() {
+fn bootstrap_remembers_a_claim_that_it_could_not_release() {
     with_hosts(4, |hosts, fabric| async move {
         fabric.set_latency(Duration::from_millis(20), Duration::from_millis(20));
         hosts[2].accept_claim(&claim_for_host(9, 2, &[2, 7, 8])).await;

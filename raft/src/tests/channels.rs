@@ -31,7 +31,7 @@ async fn receive_until(subscriber: &mut Subscriber, last: usize) -> Vec<usize> {
 }
 
 #[test]
-fn messages_reach_subscribers_at_every_node_in_order() {
+fn pubsub_messages_reach_subscribers_at_every_node_in_order() {
     with_hosts(3, |hosts, _fabric| async move {
         bootstrap_one_shard(&hosts).await;
         let mut listeners: Vec<_> = hosts.iter().map(subscribe_to_news).collect();
@@ -53,7 +53,7 @@ fn messages_reach_subscribers_at_every_node_in_order() {
 }
 
 #[test]
-fn partitioned_node_misses_messages_and_gets_no_duplicates() {
+fn partitioned_node_misses_pubsub_messages_and_gets_no_duplicates() {
     with_hosts(3, |hosts, fabric| async move {
         bootstrap_one_shard(&hosts).await;
         let mut listener = subscribe_to_news(&hosts[1]);

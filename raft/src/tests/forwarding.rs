@@ -5,15 +5,15 @@ use std::sync::atomic::AtomicUsize;
 use steadfast_codec::limits::ENTRY_BYTES_MAX;
 use steadfast_codec::types::Revision;
 use steadfast_state::entry::LogCommand;
-use steadfast_state::entry::reply::KeyResult;
+use steadfast_state::entry::reply::KeyCommandResult;
 
 use super::reads::{LEASE, RestartableHost, test_key, with_lease_cluster};
 use super::*;
-use crate::node::api::{InflightLimit, UnknownOutcomeCause};
+use crate::node::api::{InflightLimitKind, UnknownOutcomeCause};
 use crate::replica::waits::KeyWaitRegistration;
 use crate::routing::forward;
-use crate::routing::read::MapVersionRequest;
-use crate::routing::write::ShardChangeRequest;
+use crate::routing::read::ClusterMapVersionRequest;
+use crate::routing::write::ShardAdminCommandRequest;
 use crate::service::blocking::waiter::Waiting;
 
 #[test]
@@ -33,7 +33,7 @@ fn forwarded_writes_are_proposed_in_order() {
             let mut newest = 0;
             for response in futures_util::future::join_all(writes).await {
                 let response = response.expect("it is stored");
-                assert!(matches!(response.body.results(), [KeyResult::Stored { .. }]));
+                assert!(matches!(response.body.results(), [KeyCommandResult::Stored { .. }]));
                 let revision = response.header.applied;
                 assert!(newest < revision.0, "{newest} before {revision}");
                 newest = revision.0;
@@ -68,10 +68,11 @@ fn forwarded_change_for_another_shard_than_its_frame_is_refused() {
         let (leader, follower) = bootstrap_one_shard(&hosts).await;
         let node = hosts[leader].node.inner.ctx.node_id();
         let peer = hosts[follower].node.inner.ctx.transport().peer(node).expect("it is a peer");
-        let command = LogCommand::OwnSlots { slots: Vec::new(), epoch: MapEpoch(9) };
+        let command = LogCommand::OwnSlots { slots: Vec::new(), epoch: SlotMapEpoch(9) };
         let left = Duration::from_secs(1);
-        let change = |shard| forward::encode_request(&ShardChangeRequest { shard, command: command.clone() }, left);
-        let version = forward::encode_request(&MapVersionRequest, left);
+        let change =
+            |shard| forward::encode_request(&ShardAdminCommandRequest { shard, command: command.clone() }, left);
+        let version = forward::encode_request(&ClusterMapVersionRequest, left);
         for body in [change(ShardId::META), change(ShardId(2)), version] {
             let asked = peer.request(PeerRequestKind::Forward, GroupId::first_attempt(SHARD), body);
             let refused = asked.expect("they are connected").await.expect_err("not for it");
@@ -416,7 +417,7 @@ fn key_waiter_limit_is_per_node_regardless_of_shard() {
         };
         let places: Vec<_> = (0..limits::KEY_WAITS_MAX).map(wait).collect();
         assert!(places.iter().all(|place| matches!(place, Ok(Waiting::Local(_)))));
-        let bound = RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimit::KeyWaits });
+        let bound = RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimitKind::KeyWaits });
         for number in 0..20 {
             assert_eq!(wait(number).expect_err("the lines are full"), bound);
         }
@@ -448,7 +449,7 @@ fn write_that_times_out_in_the_queue_is_refused_as_overloaded() {
         });
         let stages = first.expect("it is stored").stages.expect("its leader was asked");
         assert!(stages.queue < stages.commit, "{stages:?}");
-        let overloaded = RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimit::Proposals });
+        let overloaded = RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimitKind::Proposals });
         assert_eq!(second, Err(overloaded));
     });
 }

@@ -50,7 +50,7 @@ fn expiry_keeps_up_with_writes() {
 }
 
 #[test]
-fn a_flush_takes_one_entry_and_watchers_see_a_gap() {
+fn flush_command_takes_one_log_entry_and_watchers_see_a_gap() {
     with_hosts(0, |_, fabric| async move {
         let host = start_single_node(&fabric, 1, None).await;
         let keys = limits::DELETED_WITH_EVENTS_MAX + 2;

@@ -3,18 +3,21 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use steadfast_codec::types::OperationId;
-use steadfast_state::entry::membership::MapDecision;
+use steadfast_codec::types::MembershipOperationId;
+use steadfast_state::entry::membership::ClusterMapDecision;
 use steadfast_state::entry::meta::MetaCommand;
 
 use super::*;
-use crate::cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest, RedundantChange};
+use crate::cluster::membership::changes::{MembershipChangeError, MembershipChangeRequest, RedundantMembershipChange};
 
 /// Longest time that an operation may take in these tests.
 const OPERATION_PATIENCE: Duration = Duration::from_secs(120);
 
 impl SimHost {
-    async fn begin_change(&self, asked: &MembershipChangeRequest) -> Result<OperationId, MembershipChangeError> {
+    async fn begin_change(
+        &self,
+        asked: &MembershipChangeRequest,
+    ) -> Result<MembershipOperationId, MembershipChangeError> {
         let deadline = Instant::now() + PATIENCE;
         self.node.begin_membership_change(asked, "a test", None, deadline).await.map(|begun| begun.operation)
     }
@@ -26,7 +29,7 @@ impl SimHost {
     }
 
     /// Requests a change that is already in effect.
-    async fn repeat_change(&self, asked: &MembershipChangeRequest) -> RedundantChange {
+    async fn repeat_change(&self, asked: &MembershipChangeRequest) -> RedundantMembershipChange {
         let deadline = Instant::now() + PATIENCE;
         match self.node.begin_membership_change(asked, "the same", None, deadline).await {
             Err(MembershipChangeError::AlreadyDone(already)) => *already,
@@ -34,7 +37,7 @@ impl SimHost {
         }
     }
 
-    async fn wait_for_operation(&self, operation: OperationId) {
+    async fn wait_for_operation(&self, operation: MembershipOperationId) {
         let ended = timeout(OPERATION_PATIENCE, async {
             loop {
                 let progress = self.node.operation_progress(operation).expect("it has begun");
@@ -275,7 +278,7 @@ fn invalid_membership_changes_are_refused_and_change_nothing() {
 }
 
 #[test]
-fn repeated_change_request_is_idempotent() {
+fn repeated_membership_change_request_is_idempotent() {
     with_hosts(5, |hosts, _fabric| async move {
         hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
         let first = NodeId(1);
@@ -325,7 +328,7 @@ async fn move_replica(hosts: &[SimHost], from: usize, to: usize) {
                 (inner.ctx.routing_table().version(), inner.ctx.routing_table().cluster_map().replicas(SHARD));
             let nodes = replicas.iter().map(|replica| replica.node());
             let nodes = nodes.map(|node| if node == me(from) { me(to) } else { node }).collect();
-            let decision = Box::new(MapDecision::Place { shard: SHARD, nodes });
+            let decision = Box::new(ClusterMapDecision::Place { shard: SHARD, nodes });
             let place = MetaCommand::Decide { at, decision };
             if matches!(inner.router.change_map(place, Instant::now() + PATIENCE).await, Ok((_, true))) {
                 return;
@@ -371,7 +374,7 @@ fn leftover_snapshots_of_removed_replicas_are_erased_at_start() {
 }
 
 /// A cluster of three with keys, and a fourth host that joins and has no room for its share.
-async fn add_node_with_full_disk(hosts: &[SimHost]) -> OperationId {
+async fn add_node_with_full_disk(hosts: &[SimHost]) -> MembershipOperationId {
     hosts[0].bootstrap(&[0, 1, 2]).await.expect("all are free");
     for number in 0..200 {
         hosts[number % 3].put(number).await.expect("it serves");

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_codec::limits;
-use steadfast_codec::types::{ClusterId, GroupId, Key, LogPosition, MapEpoch, NodeId, ShardId, Value};
-use steadfast_state::entry::meta::GroupPhase;
+use steadfast_codec::types::{ClusterId, GroupId, Key, LogPosition, NodeId, ShardId, SlotMapEpoch, Value};
+use steadfast_state::entry::meta::GroupCreationPhase;
 use steadfast_state::entry::reply::WriteResult;
 use steadfast_state::entry::request::{KeyCommand, Predicate, WriteRequest};
 use tokio::time::{Instant, sleep, timeout};
@@ -22,14 +22,15 @@ use crate::node::api::{
 use crate::node::*;
 use crate::service::Node;
 use crate::snapshot::{
-    DiskThread, PlainSnapshotStore, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore, SnapshotWriter,
+    DiskIoThreadMode, PlainSnapshotStore, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore,
+    SnapshotWriter,
 };
 use crate::sys::clock::SimClock;
 use crate::sys::disk::{Disk, SimDisk};
 use crate::sys::net::PeerAddress;
 use crate::sys::net::sim::SimNetwork;
 use crate::sys::runtime::{self, RuntimeThreads};
-use crate::transport::bootstrap::{BootstrapClaim, ClaimResponse};
+use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse};
 use crate::transport::frame::{PeerRefusalReason, PeerRequestKind};
 use crate::transport::link::PeerResponseError;
 
@@ -126,8 +127,8 @@ impl SnapshotWriter for CountedSnapshotWriter {
 }
 
 impl SnapshotStore for FaultySnapshotStore {
-    fn blocking_thread(&self) -> DiskThread {
-        DiskThread::Blocking
+    fn blocking_thread(&self) -> DiskIoThreadMode {
+        DiskIoThreadMode::Blocking
     }
 
     fn remove_unpublished(&self) -> io::Result<()> {
@@ -211,9 +212,9 @@ struct SimHostOptions {
 }
 
 impl SimHostOptions {
-    fn to_settings(self) -> NodeSettings {
-        let default = NodeSettings::default();
-        NodeSettings {
+    fn to_settings(self) -> NodeTuning {
+        let default = NodeTuning::default();
+        NodeTuning {
             segment_bytes: 1 << 20,
             memory_bytes_max: self.memory_bytes_max,
             log_memory_bytes_max: self.log_memory_bytes_max.unwrap_or(default.log_memory_bytes_max),
@@ -347,7 +348,7 @@ impl SimHost {
     /// Is claimed by a coordinator that then goes away.
     async fn accept_claim(&self, claim: &BootstrapClaim) {
         let verdict = self.node.inner.bootstrap.handle_claim(claim.encode()).await;
-        assert_eq!(verdict.expect("it is answered"), ClaimResponse::Done);
+        assert_eq!(verdict.expect("it is answered"), BootstrapClaimResponse::Done);
     }
 
     async fn bootstrap(&self, hosts: &[usize]) -> Result<BootstrapResponse, BootstrapError> {

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use super::*;
 use crate::node::api::KeyScanRequest;
 use crate::service::cursors::ScanCursorError;
-use crate::service::views::{CollectionView, CollectionViewError};
+use crate::service::views::{CollectionSnapshotHandle, CollectionViewError};
 
 fn test_deadline() -> Instant {
     Instant::now() + PATIENCE
@@ -164,7 +164,7 @@ async fn push_list_items(host: &SimHost) -> Vec<Bytes> {
     items
 }
 
-async fn open_view(host: &SimHost) -> Result<Option<CollectionView>, CollectionViewError> {
+async fn open_view(host: &SimHost) -> Result<Option<CollectionSnapshotHandle>, CollectionViewError> {
     let key = Key::try_from(QUEUE).unwrap();
     let read = host.node.get(key.clone(), ReadConsistency::Linearizable, test_deadline()).await.unwrap();
     host.node.open_collection_view(key, &read.header, test_deadline()).await
@@ -214,7 +214,7 @@ fn collection_view_is_kept_while_read_and_expires_when_idle() {
 }
 
 #[test]
-fn views_are_bounded_by_the_size_of_their_collections() {
+fn open_collection_views_are_refused_beyond_a_memory_budget() {
     with_hosts(0, |_, fabric| async move {
         let odd = SimHostOptions { memory_bytes_max: Some(600_000), ..SimHostOptions::default() };
         let hosts = [start_fresh_host(&fabric, 0, odd).await];

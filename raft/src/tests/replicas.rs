@@ -7,7 +7,7 @@ use steadfast_codec::types::{ReplicaId, ReplicaRole};
 
 use super::*;
 use crate::node::replicas::snapshot::SnapshotRequestError;
-use crate::sys::disk::sim::SimDiskRefusal;
+use crate::sys::disk::sim::SimDiskFailureMode;
 use crate::sys::runtime::watch;
 use crate::transport::exchange::LeaderEligibility;
 
@@ -334,13 +334,13 @@ fn node_that_cannot_open_files_keeps_running() {
     with_hosts(3, |hosts, _fabric| async move {
         bootstrap_one_shard(&hosts).await;
         let host = &hosts[1];
-        host.disk.set_refusal(SimDiskRefusal::FileCreation(Errno::MFILE.raw_os_error()));
+        host.disk.set_refusal(SimDiskFailureMode::FileCreation(Errno::MFILE.raw_os_error()));
         for number in 0..10 {
             host.put(number).await.expect("it serves");
             sleep(Duration::from_millis(500)).await;
         }
         assert_eq!(host.failure_reason().await, None);
-        host.disk.set_refusal(SimDiskRefusal::Nothing);
+        host.disk.set_refusal(SimDiskFailureMode::Nothing);
         sleep(NOTICED).await;
         assert_eq!(host.node.why_not_ready(), None);
     });
@@ -436,7 +436,7 @@ fn cluster_with_many_shards_serves_and_restarts() {
         assert!(response.created);
         let table = hosts[1].node.inner.ctx.routing_table();
         let mut records = table.cluster_map().shards().values();
-        assert!(records.all(|record| record.phase == GroupPhase::Active), "init waits for all");
+        assert!(records.all(|record| record.phase == GroupCreationPhase::Active), "init waits for all");
         for host in &hosts {
             host.wait_for_all_replicas(6).await;
             assert_eq!(host.wal_groups(), all_group_ids(6));

@@ -3,7 +3,7 @@
 use super::*;
 use crate::cluster::status::reports::PeerReports;
 use crate::node::api::NodeReport;
-use crate::transport::exchange::{ReplicaReport, StatusExchange};
+use crate::transport::exchange::{PeerStatusMessage, ReplicaReport};
 
 /// Time in which every node has told all others how it is.
 const TOLD: Duration = Duration::from_secs(3);
@@ -144,11 +144,11 @@ fn unopenable_replica_is_reported_to_peers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn oldest_peer_report_is_evicted_first() {
+async fn oldest_peer_status_report_is_evicted_first() {
     let peer_reports = PeerReports::default();
     let nodes = 1..=u32::try_from(limits::NODES_MAX).expect("few") + 1;
     for node in nodes.clone().rev() {
-        peer_reports.record_report(NodeId(node), &StatusExchange::default());
+        peer_reports.record_report(NodeId(node), &PeerStatusMessage::default());
         sleep(Duration::from_millis(1)).await;
     }
     let gone: Vec<_> = nodes.filter(|node| !peer_reports.has_report_from(NodeId(*node))).collect();

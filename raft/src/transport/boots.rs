@@ -32,7 +32,7 @@ pub(crate) struct BootChain {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BootLookup {
+pub enum BootChainLookupResult {
     /// It is in the list.
     Same,
     /// The list has another nonce for that number.
@@ -65,14 +65,14 @@ impl BootChain {
         self.kept.iter().fold(self.base, |hash, start| extend_chain_hash(hash, *start))
     }
 
-    pub(crate) fn find_boot(&self, start: BootRecord) -> BootLookup {
+    pub(crate) fn find_boot(&self, start: BootRecord) -> BootChainLookupResult {
         if self.last_boot().boot < start.boot {
-            return BootLookup::Later;
+            return BootChainLookupResult::Later;
         }
         match self.kept.iter().find(|kept| kept.boot == start.boot) {
-            None => BootLookup::Forgotten,
-            Some(kept) if kept.nonce == start.nonce => BootLookup::Same,
-            Some(_) => BootLookup::OtherNonce,
+            None => BootChainLookupResult::Forgotten,
+            Some(kept) if kept.nonce == start.nonce => BootChainLookupResult::Same,
+            Some(_) => BootChainLookupResult::OtherNonce,
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use steadfast_codec::types::{ClusterId, NodeId};
-use steadfast_codec::{Decode, DecodeError, Encode, NODES, TruncatedTextFormat, layout};
+use steadfast_codec::{Decode, DecodeError, Encode, NODES, TruncatingTextCodec, layout};
 
 use crate::sys::net::PeerAddress;
 
@@ -23,14 +23,14 @@ pub struct BootstrapClaim {
 
 /// "Forget the claim of this cluster": `2 | cluster u128`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReleaseClaimRequest {
+pub struct BootstrapUnclaimRequest {
     pub cluster: ClusterId,
 }
 
 /// The response to a claim or release: `2 | 0`, or `2 | 1 | why text`, or `2 | 2 | why text`.  A node that cannot tell,
 /// or not yet, whether it holds a claim rejects the request instead, and the sender must assume that it may hold one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ClaimResponse {
+pub(crate) enum BootstrapClaimResponse {
     /// Done and durable, now or by an identical earlier request.
     Done,
     /// Not done, and never will be. An existing claim of that cluster remains.
@@ -56,7 +56,7 @@ impl BootstrapClaim {
     }
 }
 
-impl ReleaseClaimRequest {
+impl BootstrapUnclaimRequest {
     pub(crate) fn encode(self) -> Bytes {
         (VERSION, self).to_bytes()
     }
@@ -66,7 +66,7 @@ impl ReleaseClaimRequest {
     }
 }
 
-impl ClaimResponse {
+impl BootstrapClaimResponse {
     pub(crate) fn encode(&self) -> Bytes {
         (VERSION, self).to_bytes()
     }
@@ -77,10 +77,10 @@ impl ClaimResponse {
 }
 
 layout!(struct BootstrapClaim { cluster, node, nodes: NODES, shards, replicas });
-layout!(struct PeerAddress { 0: TruncatedTextFormat });
-layout!(struct ReleaseClaimRequest { cluster });
-layout!(enum ClaimResponse, "bootstrap verdict" {
+layout!(struct PeerAddress { 0: TruncatingTextCodec });
+layout!(struct BootstrapUnclaimRequest { cluster });
+layout!(enum BootstrapClaimResponse, "bootstrap verdict" {
     0 => Done,
-    1 => Refused(why: TruncatedTextFormat),
-    2 => InOtherCluster(why: TruncatedTextFormat),
+    1 => Refused(why: TruncatingTextCodec),
+    2 => InOtherCluster(why: TruncatingTextCodec),
 });

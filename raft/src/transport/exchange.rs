@@ -22,8 +22,8 @@
 use bytes::{Bytes, BytesMut};
 use steadfast_codec::types::{BootNumber, GroupId, LogTime, NodeId, ReplicaId, ReplicaRole, WalSequence};
 use steadfast_codec::{
-    ByteSink, ByteSource, Decode, DecodeError, Encode, FieldFormat, ListFormat, NODES, OptionFormat,
-    TruncatedTextFormat, layout, limits,
+    ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LengthPrefixedListCodec, NODES,
+    OptionalValueCodec, TruncatingTextCodec, layout, limits,
 };
 
 use super::boots::BootRecord;
@@ -37,7 +37,7 @@ const REPLICAS_MAX: usize = limits::SHARDS_MAX as usize + 1;
 
 /// The body of a status exchange and of its response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StatusExchange {
+pub struct PeerStatusMessage {
     /// The hash over all boots of the sender's directory.
     pub hash: u128,
     /// The last of them: the sender's process.
@@ -87,7 +87,7 @@ pub struct ClientPorts {
 /// A field that takes no bytes when it is absent. It must be the last.
 struct OptionalTrailingField;
 
-impl<T: Encode + Decode> FieldFormat<Option<T>> for OptionalTrailingField {
+impl<T: Encode + Decode> CustomFieldCodec<Option<T>> for OptionalTrailingField {
     fn put(&self, field: &Option<T>, out: &mut impl ByteSink) {
         if let Some(field) = field {
             field.put(out);
@@ -141,41 +141,41 @@ pub struct LeaderTransferRecord {
     pub to: NodeId,
     /// The number of the term in which the old leader was asked.
     pub term: u64,
-    pub cause: TransferCause,
+    pub cause: LeaderTransferCause,
     pub age_ms: u32,
 }
 
 /// Who requests a transfer. The numbers are on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum TransferCause {
+pub enum LeaderTransferCause {
     /// The shard's leader preference order.
     Preference = 0,
     Operator = 1,
 }
 
-layout!(struct StatusExchange {
+layout!(struct PeerStatusMessage {
     hash, boot, synced, wall_ms, disk_free_bytes, disk_total_bytes,
-    replicas: ListFormat::U32(REPLICAS_MAX, "number of replicas"),
+    replicas: LengthPrefixedListCodec::U32(REPLICAS_MAX, "number of replicas"),
     eligibility,
-    transfers: ListFormat::U32(limits::TRANSFERS_KEPT_MAX, "number of transfers"),
+    transfers: LengthPrefixedListCodec::U32(limits::TRANSFERS_KEPT_MAX, "number of transfers"),
     health: OptionalTrailingField,
 });
 layout!(struct NodeHealthReport {
-    unready: OptionFormat(TruncatedTextFormat),
+    unready: OptionalValueCodec(TruncatingTextCodec),
     memory_bytes, memory_bytes_max, is_memory_full, import_evicted_keys, ports,
 });
 layout!(struct ClientPorts { http, redis_cluster });
 layout!(struct ReplicaReport {
     group, replica, role, is_confirmed_leader, log_time, last, applied, bytes, keys,
-    behind: ListFormat::U32(limits::NODES_MAX, "number of lagging replicas"),
+    behind: LengthPrefixedListCodec::U32(limits::NODES_MAX, "number of lagging replicas"),
 });
 layout!(enum LeaderEligibility as u8, "node's eligibility", [Self::Ready, Self::Draining, Self::DiskFull]);
 layout!(struct LeaderTransferRecord { group, to, term, cause, age_ms });
-layout!(enum TransferCause as u8, "transfer's cause", [Self::Preference, Self::Operator]);
+layout!(enum LeaderTransferCause as u8, "transfer's cause", [Self::Preference, Self::Operator]);
 layout!(struct GossipedAddress { node, boot, address });
 
-impl StatusExchange {
+impl PeerStatusMessage {
     pub(crate) fn encode(&self) -> Bytes {
         (self.format_version(), self).to_bytes()
     }

@@ -24,7 +24,7 @@ use std::io::{self, IoSlice};
 
 use bytes::{Buf, Bytes, BytesMut};
 use steadfast_codec::types::GroupId;
-use steadfast_codec::{ByteSink, Decode, DecodeError, Encode, TruncatedTextFormat, layout, limits};
+use steadfast_codec::{ByteSink, Decode, DecodeError, Encode, TruncatingTextCodec, layout, limits};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// Bytes in front of a frame's body.
@@ -178,7 +178,7 @@ impl PeerRequestRefusal {
     }
 }
 
-layout!(struct PeerRequestRefusal { reason, text: TruncatedTextFormat });
+layout!(struct PeerRequestRefusal { reason, text: TruncatingTextCodec });
 layout!(enum PeerRefusalReason as u8, "refusal's reason", Self::ALL);
 
 impl From<DecodeError> for PeerRequestRefusal {

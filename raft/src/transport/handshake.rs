@@ -16,7 +16,7 @@
 //! text` ([`super::boots`], [`steadfast_codec`]), that of a refusal is [`super::refusal`]'s, that of a challenge
 //! is a nonce of 32 bytes, that of a proof a nonce and a MAC of 32, that of a seal a MAC.
 //!
-//! The header never changes; any change after it needs a new version. So does a new kind of command: see [`VERSION`].
+//! The header never changes; any change after it needs a new version. So does a new kind of command: see `VERSION` in [`super::hello`].
 //!
 //! This module checks the peer's cluster and node id. The node layer checks its data directory.
 

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use steadfast_codec::types::{ClusterId, DirectoryId, NodeId, WalSequence};
-use steadfast_codec::{ByteSource, Decode, DecodeError, Encode, FieldFormat, MILLIS32, TruncatedTextFormat, limits};
+use steadfast_codec::{
+    ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, MILLIS32, TruncatingTextCodec, limits,
+};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::boots::{BootChain, BootRecord};
@@ -176,7 +178,7 @@ impl HandshakeInfo {
         (self.directory, &self.boots, self.recovered, self.synced).put(rest);
         MILLIS32.put(&self.lease, rest);
         for text in [&self.peer.0, &self.http, &self.zone, &self.build] {
-            TruncatedTextFormat.put(text, rest);
+            TruncatingTextCodec.put(text, rest);
         }
     }
 

@@ -16,7 +16,7 @@ use tokio::task::unconstrained;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::closing::{DisconnectReason, GOODBYE_TIMEOUT, send_goodbye, shutdown_and_drain};
-use super::exchange::{self, StatusExchange};
+use super::exchange::{self, PeerStatusMessage};
 use super::frame::{
     BODY_BYTES_MAX, FrameWriteBuffer, GO_AWAY, GOODBYE, PeerFrame, PeerFrameReader, PeerRefusalReason, PeerRequestKind,
     PeerRequestRefusal, REFUSED, RESPONSE,
@@ -381,7 +381,7 @@ impl InboundPeerConnection<'_> {
     }
 
     fn handle_status_exchange(&self, body: Bytes) -> Result<Bytes, DisconnectReason> {
-        let exchange = StatusExchange::decode(body)?;
+        let exchange = PeerStatusMessage::decode(body)?;
         let taken = (self.inner.callbacks.on_exchange)(self.remote.node, &exchange);
         taken.map_err(DisconnectReason::ClosedLocally)?;
         let mut own = (self.inner.callbacks.make_exchange)();

@@ -72,7 +72,7 @@ pub mod peer_state;
 mod tests;
 
 use closing::DisconnectReason;
-use exchange::{GossipedAddress, StatusExchange};
+use exchange::{GossipedAddress, PeerStatusMessage};
 use frame::{PeerRequestKind, PeerRequestRefusal};
 use hello::HandshakeInfo;
 pub(crate) use non_member::{CLIENT_PORT_MESSAGE, NonMemberRequestError};
@@ -102,7 +102,7 @@ pub(crate) type PeerRequestHandler =
 
 pub(crate) type AcceptPeerCallback = dyn Fn(&HandshakeInfo) -> Result<(), ConnectionRefusal> + Send + Sync;
 /// Handles a peer's exchange, once a second.
-pub(crate) type ExchangeCallback = dyn Fn(NodeId, &StatusExchange) -> Result<(), ConnectionRefusal> + Send + Sync;
+pub(crate) type PeerStatusCallback = dyn Fn(NodeId, &PeerStatusMessage) -> Result<(), ConnectionRefusal> + Send + Sync;
 
 /// The transport's callbacks into the node. None may block.
 #[derive(Clone)]
@@ -114,9 +114,9 @@ pub(crate) struct TransportCallbacks {
     pub is_newer_than_map: Arc<dyn Fn(NodeId) -> bool + Send + Sync>,
     /// Validates a peer's directory and boots, and records it if it passes.
     pub accept: Arc<AcceptPeerCallback>,
-    pub make_exchange: Arc<dyn Fn() -> StatusExchange + Send + Sync>,
+    pub make_exchange: Arc<dyn Fn() -> PeerStatusMessage + Send + Sync>,
     /// Handles a peer's part. An error closes the connection.
-    pub on_exchange: Arc<ExchangeCallback>,
+    pub on_exchange: Arc<PeerStatusCallback>,
     /// Called when a connection to a peer breaks unannounced: its process may have died.
     pub on_peer_lost: Arc<dyn Fn(NodeId) + Send + Sync>,
     /// Answers all other requests.

@@ -13,7 +13,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use super::PeerTransportInner;
 use super::closing::{DisconnectReason, send_goodbye};
 use super::connect::{self, AuthenticatedStream, PeerConnectError};
-use super::exchange::{self, StatusExchange};
+use super::exchange::{self, PeerStatusMessage};
 use super::frame::{FrameWriteBuffer, GO_AWAY, GOODBYE, PeerFrameReader, PeerRequestKind};
 use super::hello::{ClusterMemberId, ConnectionPurpose};
 use super::link::{PeerLink, PendingPeerResponse};
@@ -231,7 +231,7 @@ impl OutboundPeerConnection<'_> {
         self.exchange = None;
         let Some(body) = response else { return Ok(()) };
         self.peer.record_round_trip(self.exchange_sent_at.elapsed());
-        let exchange = StatusExchange::decode(body)?;
+        let exchange = PeerStatusMessage::decode(body)?;
         let taken = (self.inner.callbacks.on_exchange)(self.peer.node, &exchange);
         taken.map_err(DisconnectReason::ClosedLocally)
     }

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use steadfast_codec::types::NodeId;
-use steadfast_codec::{ByteSource, ConvertedFormat, DecodeError, Encode, TruncatedTextFormat, layout};
+use steadfast_codec::{ByteSource, ConvertingCodec, DecodeError, Encode, TruncatingTextCodec, layout};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
@@ -107,7 +107,7 @@ impl ConnectionRefusal {
 }
 
 /// A code that is unknown here is read as [`ConnectionRefusalCode::Other`].
-const CODE: ConvertedFormat<ConnectionRefusalCode, u8> = ConvertedFormat(
+const CODE: ConvertingCodec<ConnectionRefusalCode, u8> = ConvertingCodec(
     |code| *code as u8,
     |tag| {
         Ok(ConnectionRefusalCode::ALL
@@ -117,7 +117,7 @@ const CODE: ConvertedFormat<ConnectionRefusalCode, u8> = ConvertedFormat(
     },
 );
 
-layout! { struct ConnectionRefusal { code: CODE, text: TruncatedTextFormat } }
+layout! { struct ConnectionRefusal { code: CODE, text: TruncatingTextCodec } }
 
 impl From<DecodeError> for ConnectionRefusal {
     fn from(malformed: DecodeError) -> Self {

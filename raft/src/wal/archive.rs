@@ -26,35 +26,35 @@ use steadfast_codec::types::GroupId;
 
 use super::LogEntry;
 use super::batch::{HEADER_BYTES, SegmentId, WalBatchHeader};
-use super::index::{BatchLocation, WalIndex};
+use super::index::{WalBatchOffset, WalIndex};
 use super::record::find_entries;
-use super::segment::LiveSegment;
+use super::segment::LiveWalSegment;
 
 /// What the log holds, and the files that hold it.
 #[derive(Debug, Default)]
-pub(super) struct SegmentArchive {
+pub(super) struct WalIndexAndSegments {
     pub(super) index: WalIndex,
     /// The segments in use, oldest first.
-    pub(super) live: BTreeMap<SegmentId, Arc<LiveSegment>>,
+    pub(super) live: BTreeMap<SegmentId, Arc<LiveWalSegment>>,
     /// A batch of relocated entries, until it is written.
-    pub(super) relocating: Option<(BatchLocation, Bytes)>,
+    pub(super) relocating: Option<(WalBatchOffset, Bytes)>,
 }
 
 #[derive(Debug)]
 pub(super) struct WalReadLocation {
-    at: BatchLocation,
-    live: Arc<LiveSegment>,
+    at: WalBatchOffset,
+    live: Arc<LiveWalSegment>,
     /// The batch there, if it is not in the file yet.
     relocating: Option<Bytes>,
     /// The index up to which to read.
     end: u64,
 }
 
-pub(super) fn lock_archive(archive: &Mutex<SegmentArchive>) -> MutexGuard<'_, SegmentArchive> {
+pub(super) fn lock_archive(archive: &Mutex<WalIndexAndSegments>) -> MutexGuard<'_, WalIndexAndSegments> {
     archive.lock().expect("nothing panics in the middle of a change")
 }
 
-impl SegmentArchive {
+impl WalIndexAndSegments {
     /// Returns where to read for an entry, if it is there.
     pub(super) fn locate(&self, group: GroupId, index: u64) -> Option<WalReadLocation> {
         let (at, end) = self.index.groups.get(&group)?.locate(index)?;
@@ -68,7 +68,7 @@ impl SegmentArchive {
         self.index.oldest_segment().map_or(segment, |oldest| oldest.min(segment))
     }
 
-    pub(super) fn release_before(&mut self, first: SegmentId) -> Vec<Arc<LiveSegment>> {
+    pub(super) fn release_before(&mut self, first: SegmentId) -> Vec<Arc<LiveWalSegment>> {
         let kept = self.live.split_off(&first);
         std::mem::replace(&mut self.live, kept).into_values().collect()
     }
@@ -77,7 +77,7 @@ impl SegmentArchive {
 /// Reads at least one entry from the front of `range`, and as many as fit in `bytes_max` payload bytes. None: the first
 /// is not, or no longer, in the log.
 pub(super) fn read_entries(
-    archive: &Mutex<SegmentArchive>,
+    archive: &Mutex<WalIndexAndSegments>,
     group: GroupId,
     range: Range<u64>,
     bytes_max: u64,
@@ -126,8 +126,8 @@ impl WalReadProgress {
 }
 
 pub(super) struct SegmentBatchReader<'a> {
-    live: &'a LiveSegment,
-    at: BatchLocation,
+    live: &'a LiveWalSegment,
+    at: WalBatchOffset,
     /// What was read last, and from which offset on.
     window: Bytes,
     window_offset: u64,
@@ -140,7 +140,7 @@ impl<'a> SegmentBatchReader<'a> {
     }
 
     pub(super) fn next_payload(&mut self) -> io::Result<Bytes> {
-        let (secret, BatchLocation { segment, offset }) = (self.live.secret, self.at);
+        let (secret, WalBatchOffset { segment, offset }) = (self.live.secret, self.at);
         let head = self.read_bytes(HEADER_BYTES)?;
         let header = WalBatchHeader::parse_unverified(&head).filter(|header| {
             (header.segment, header.offset) == (segment, offset) && WalBatchHeader::has_valid_checksum(&head, secret)
@@ -166,7 +166,7 @@ impl<'a> SegmentBatchReader<'a> {
     }
 
     fn corruption_error(&self) -> io::Error {
-        let BatchLocation { segment, offset } = self.at;
+        let WalBatchOffset { segment, offset } = self.at;
         let path = self.live.file.path.display();
         let what = format!("segment {} in {path} is damaged at or before {offset}", segment.0);
         io::Error::new(io::ErrorKind::InvalidData, what)

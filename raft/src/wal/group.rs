@@ -9,15 +9,15 @@ use prometheus_client::metrics::histogram::Histogram;
 use steadfast_codec::types::{GroupId, LogPosition, Vote, WalSequence};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::archive::{self, SegmentArchive};
-use super::group_cache::{GroupCaches, GroupLogCache, LogCacheLookup, lock_ignoring_poison, split_by_bytes};
+use super::archive::{self, WalIndexAndSegments};
+use super::group_cache::{GroupLogCache, LogCacheLookup, LogCachesByGroup, lock_ignoring_poison, split_by_bytes};
 use super::index::{SnapshotCoverage, index_after};
 use super::record::WalRecord;
-use super::space::{AppendOrigin, SnapshotDemand, WalFullError, WalGauges, WalReservation, WalStats};
+use super::space::{AppendOrigin, GroupsDueForSnapshot, WalFullError, WalGauges, WalReservation, WalStats};
 use super::writer::{WalWriterRequest, WalWriterWakeup};
 use super::{GroupLogStatus, LogEntry, SyncCallback, WalClosedError};
 use crate::mutant::Mutant;
-use crate::sys::disk::DiskThread;
+use crate::sys::disk::DiskIoThreadMode;
 use crate::sys::runtime::watch;
 
 /// The log of a node. Cheap to clone.
@@ -41,15 +41,15 @@ pub(crate) struct GroupLog {
 
 #[derive(Debug)]
 pub(super) struct WalShared {
-    pub(super) caches: Arc<GroupCaches>,
+    pub(super) caches: Arc<LogCachesByGroup>,
     pub(super) queue: mpsc::Sender<WalWriterRequest>,
     pub(super) wakeup: Arc<WalWriterWakeup>,
     pub(super) gauges: Arc<WalGauges>,
-    pub(super) pressure: watch::FifoWatchReceiver<SnapshotDemand>,
+    pub(super) pressure: watch::FifoWatchReceiver<GroupsDueForSnapshot>,
     pub(super) append_bytes_max: usize,
-    pub(super) archive: Arc<Mutex<SegmentArchive>>,
+    pub(super) archive: Arc<Mutex<WalIndexAndSegments>>,
     /// Where old entries are read, and the limit on concurrent reads.
-    pub(super) thread: DiskThread,
+    pub(super) thread: DiskIoThreadMode,
     pub(super) readers: Semaphore,
 }
 
@@ -102,7 +102,7 @@ impl Wal {
     }
 
     /// Watches which groups should snapshot now.
-    pub(crate) fn watch_snapshot_demand(&self) -> watch::FifoWatchReceiver<SnapshotDemand> {
+    pub(crate) fn watch_snapshot_demand(&self) -> watch::FifoWatchReceiver<GroupsDueForSnapshot> {
         self.shared.pressure.clone()
     }
 

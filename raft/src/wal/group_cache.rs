@@ -14,7 +14,7 @@ use super::space::{EntryMemoryGuard, WalGauges};
 /// Newest parts that are checked before a full search.
 const NEWEST_PARTS: usize = 4;
 
-pub(super) type GroupCaches = Mutex<BTreeMap<GroupId, Arc<Mutex<GroupLogCache>>>>;
+pub(super) type LogCachesByGroup = Mutex<BTreeMap<GroupId, Arc<Mutex<GroupLogCache>>>>;
 
 pub(super) fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("nothing panics in the middle of a change")

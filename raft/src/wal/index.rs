@@ -17,7 +17,7 @@ use super::{GroupLogStatus, LogEntry};
 pub(super) struct WalRecordMismatch;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct BatchLocation {
+pub(super) struct WalBatchOffset {
     pub(super) segment: SegmentId,
     /// The offset in it, in bytes.
     pub(super) offset: u64,
@@ -155,11 +155,11 @@ impl GroupLogSummary {
 
 /// Consecutive entries of one group in one segment. Other groups' entries may be interleaved.
 #[derive(Clone, Copy, Debug)]
-struct EntryRun {
+struct WalEntryRun {
     /// The index of the first.
     first: u64,
     /// The batch of the first. The others are in it or in later batches.
-    at: BatchLocation,
+    at: WalBatchOffset,
     /// How many bytes the group had appended before them.
     before_bytes: u64,
 }
@@ -179,7 +179,7 @@ pub(super) struct GroupLogIndex {
     pub(super) summary: GroupLogSummary,
     /// Where entries `start..next` are. During a replay from the middle of a log, the first ones may be missing until
     /// later records release them.
-    runs: VecDeque<EntryRun>,
+    runs: VecDeque<WalEntryRun>,
     /// Whether the next entry replaces a truncated one.
     is_truncated: bool,
     /// Bytes that the group has appended.
@@ -191,7 +191,7 @@ pub(super) struct GroupLogIndex {
 }
 
 impl GroupLogIndex {
-    fn apply(&mut self, record: &WalRecord, at: BatchLocation) -> Result<(), WalRecordMismatch> {
+    fn apply(&mut self, record: &WalRecord, at: WalBatchOffset) -> Result<(), WalRecordMismatch> {
         let state = self.summary.state;
         self.summary.apply(record)?;
         match record {
@@ -224,13 +224,13 @@ impl GroupLogIndex {
         Ok(())
     }
 
-    fn push_entries(&mut self, entries: &[LogEntry], at: BatchLocation) {
+    fn push_entries(&mut self, entries: &[LogEntry], at: WalBatchOffset) {
         let goes_on = self.runs.back().is_some_and(|last| {
             last.at.segment == at.segment && at.offset < last.at.offset + limits::LOG_INDEX_SPAN_BYTES
         });
         if !goes_on || self.is_truncated {
             let first = entries.first().map_or(0, |entry| entry.position.index);
-            self.runs.push_back(EntryRun { first, at, before_bytes: self.bytes });
+            self.runs.push_back(WalEntryRun { first, at, before_bytes: self.bytes });
             self.is_truncated = false;
         }
         let bytes = entries.iter().map(entry_bytes).sum::<usize>() as u64;
@@ -298,7 +298,7 @@ impl GroupLogIndex {
     }
 
     /// Returns where to start reading for entry `index`, and up to which index to continue from there.
-    pub(super) fn locate(&self, index: u64) -> Option<(BatchLocation, u64)> {
+    pub(super) fn locate(&self, index: u64) -> Option<(WalBatchOffset, u64)> {
         let GroupLogMetadata { start, next, .. } = self.summary.state;
         if !(start..next).contains(&index) {
             return None;
@@ -321,7 +321,7 @@ pub(super) struct WalIndex {
 
 impl WalIndex {
     /// Applies a record of the batch `at`.
-    pub(super) fn apply(&mut self, record: &WalRecord, at: BatchLocation) -> Result<(), WalRecordMismatch> {
+    pub(super) fn apply(&mut self, record: &WalRecord, at: WalBatchOffset) -> Result<(), WalRecordMismatch> {
         match record.group() {
             Some(group) => self.groups.entry(group).or_default().apply(record, at),
             None => Ok(()),

@@ -75,7 +75,7 @@ use steadfast_codec::types::{BootNumber, DirectoryId, LogPosition, Vote};
 use crate::sys::disk::Disk;
 pub(crate) use group::{GroupLog, Wal};
 pub(crate) use opening::{ReadOnlyWal, open_wal};
-pub(crate) use space::{SnapshotDemand, WalFullError};
+pub(crate) use space::{GroupsDueForSnapshot, WalFullError};
 pub use space::{WalReservation, WalStats};
 pub(crate) use writer::WalWriter;
 
@@ -144,7 +144,7 @@ pub type SyncCallback = Box<dyn FnOnce() + Send>;
 
 /// Where a log lives, and who opens it.
 #[derive(Clone, Debug)]
-pub(crate) struct WalLocation {
+pub(crate) struct WalDirectoryAndIdentity {
     pub disk: Arc<dyn Disk>,
     /// The directory, which holds nothing but the log. The first start makes it.
     pub directory: PathBuf,

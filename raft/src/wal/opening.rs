@@ -9,18 +9,18 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{BootNumber, DirectoryId, GroupId, LogPosition, WalSequence};
 use tokio::sync::{Semaphore, mpsc};
 
-use super::archive::{self, SegmentArchive};
+use super::archive::{self, WalIndexAndSegments};
 use super::batch::{BLOCK_BYTES, HEADER_BYTES, SegmentId, WalBatchBuffer, WalBatchHeader, read_head_seed};
 use super::group::{Wal, WalShared};
-use super::group_cache::{GroupCaches, GroupLogCache};
-use super::recovery::{BatchChainEnd, WalRecovery, read_whole_file};
+use super::group_cache::{GroupLogCache, LogCachesByGroup};
+use super::recovery::{LastValidWalBatch, WalRecovery, read_whole_file};
 use super::secret::ChecksumSeed;
-use super::segment::{LiveSegment, SegmentFilePool, map_io_error, open_segment_file};
-use super::space::{SegmentLimits, SnapshotDemand, WalGauges};
+use super::segment::{LiveWalSegment, SegmentFilePool, map_io_error, open_segment_file};
+use super::space::{GroupsDueForSnapshot, WalGauges, WalSegmentCountLimits};
 use super::tail::WalTail;
 use super::writer::WalWriter;
-use super::{GroupLogStatus, LogEntry, WalConfig, WalError, WalLocation, WalOpenMode};
-use crate::sys::disk::{Disk, DiskThread};
+use super::{GroupLogStatus, LogEntry, WalConfig, WalDirectoryAndIdentity, WalError, WalOpenMode};
+use crate::sys::disk::{Disk, DiskIoThreadMode};
 use crate::sys::runtime::watch;
 
 /// Opens or creates the log of a directory.
@@ -37,7 +37,7 @@ use crate::sys::runtime::watch;
 ///
 /// If `config` is out of its bounds.
 pub(crate) fn open_wal(
-    place: &WalLocation,
+    place: &WalDirectoryAndIdentity,
     start: WalOpenMode,
     config: WalConfig,
 ) -> Result<(Wal, WalWriter), WalError> {
@@ -57,7 +57,7 @@ pub(crate) fn open_wal(
     Ok(create_wal_and_writer(tail, pressure, place.disk.blocking_thread()))
 }
 
-fn create_wal_and_writer(tail: WalTail, pressure: SnapshotDemand, thread: DiskThread) -> (Wal, WalWriter) {
+fn create_wal_and_writer(tail: WalTail, pressure: GroupsDueForSnapshot, thread: DiskIoThreadMode) -> (Wal, WalWriter) {
     let (queue, queued) = mpsc::channel(limits::LOG_QUEUE_MAX);
     let (pressure, watched) = watch::channel(pressure);
     let caches = {
@@ -65,7 +65,7 @@ fn create_wal_and_writer(tail: WalTail, pressure: SnapshotDemand, thread: DiskTh
         let groups = archive.index.groups.iter();
         let caches =
             groups.map(|(group, holding)| (*group, Arc::new(Mutex::new(GroupLogCache::new(holding.summary.clone())))));
-        Arc::new(GroupCaches::new(caches.collect()))
+        Arc::new(LogCachesByGroup::new(caches.collect()))
     };
     let writer = WalWriter::new(tail, queued, pressure, Arc::clone(&caches));
     let tail = &writer.tail;
@@ -83,7 +83,7 @@ fn create_wal_and_writer(tail: WalTail, pressure: SnapshotDemand, thread: DiskTh
     (wal, writer)
 }
 
-fn create_empty(place: &WalLocation, config: WalConfig, align: usize) -> Result<WalTail, WalError> {
+fn create_empty(place: &WalDirectoryAndIdentity, config: WalConfig, align: usize) -> Result<WalTail, WalError> {
     let directory = place.directory.clone();
     for path in place.disk.list(&directory).map_err(map_io_error("list", &directory))? {
         let bytes = read_whole_file(&open_segment_file(place, path.clone())?)?;
@@ -102,14 +102,14 @@ fn create_empty(place: &WalLocation, config: WalConfig, align: usize) -> Result<
     let mut segments = SegmentFilePool::new(Arc::clone(&place.disk), &directory, config.segment_bytes);
     let secret = ChecksumSeed::random().map_err(map_io_error("generate a secret for", &directory))?;
     let file = segments.take_file().map_err(map_io_error("create a log in", &directory))?;
-    let live = Arc::new(LiveSegment { file, secret });
-    let mut tail = new_tail(place, config, align, segments, SegmentArchive::default(), live);
+    let live = Arc::new(LiveWalSegment { file, secret });
+    let mut tail = new_tail(place, config, align, segments, WalIndexAndSegments::default(), live);
     tail.begin_segment(SegmentId(1)).map_err(map_io_error("create a log in", &directory))?;
     tail.sync().map_err(map_io_error("sync", &directory))?;
     Ok(tail)
 }
 
-fn recover_existing(place: &WalLocation, config: WalConfig, align: usize) -> Result<WalTail, WalError> {
+fn recover_existing(place: &WalDirectoryAndIdentity, config: WalConfig, align: usize) -> Result<WalTail, WalError> {
     let mut recovery = WalRecovery::read_segment_heads(place)?;
     let (index, end) = recovery.replay_all_segments()?;
     recovery.check_no_synced_batch_lost(&end)?;
@@ -119,9 +119,9 @@ fn recover_existing(place: &WalLocation, config: WalConfig, align: usize) -> Res
     recovery.rewrite_unsynced(&end)?;
     let (live, segments) = recovery.into_segments(&end, config)?;
     let last = Arc::clone(&live[&end.header.segment]);
-    let archive = SegmentArchive { index, live, relocating: None };
+    let archive = WalIndexAndSegments { index, live, relocating: None };
     let mut tail = new_tail(place, config, align, segments, archive, last);
-    let BatchChainEnd { header, next_seed } = end;
+    let LastValidWalBatch { header, next_seed } = end;
     (tail.segment, tail.offset) = (header.segment, header.offset + header.disk_bytes());
     (tail.sequence, tail.synced) = (header.sequence, header.sequence);
     tail.next_seed = next_seed;
@@ -142,12 +142,12 @@ fn write_boot_marker(tail: &mut WalTail) -> io::Result<()> {
 /// Returns the tail of a log without batches.
 #[expect(clippy::too_many_arguments, reason = "they are what the two ways to open a log differ in")]
 fn new_tail(
-    place: &WalLocation,
+    place: &WalDirectoryAndIdentity,
     config: WalConfig,
     align: usize,
     segments: SegmentFilePool,
-    archive: SegmentArchive,
-    live: Arc<LiveSegment>,
+    archive: WalIndexAndSegments,
+    live: Arc<LiveWalSegment>,
 ) -> WalTail {
     WalTail {
         id: place.id,
@@ -156,7 +156,7 @@ fn new_tail(
         align,
         segments,
         archive: Arc::new(Mutex::new(archive)),
-        limits: SegmentLimits::new(&config),
+        limits: WalSegmentCountLimits::new(&config),
         gauges: Arc::new(WalGauges::new(&config, 2 * align as u64)),
         segment: SegmentId(0),
         live,
@@ -172,7 +172,7 @@ fn new_tail(
 /// The log of a stopped node.
 #[derive(Debug)]
 pub(crate) struct ReadOnlyWal {
-    archive: Mutex<SegmentArchive>,
+    archive: Mutex<WalIndexAndSegments>,
 }
 
 impl ReadOnlyWal {
@@ -182,12 +182,12 @@ impl ReadOnlyWal {
     ///
     /// [`WalError`]: the node would not start with it either.
     pub(crate) fn open(disk: Arc<dyn Disk>, directory: PathBuf, id: DirectoryId) -> Result<Self, WalError> {
-        let place = WalLocation { disk, directory, id, boot: BootNumber::default() };
+        let place = WalDirectoryAndIdentity { disk, directory, id, boot: BootNumber::default() };
         let mut recovery = WalRecovery::read_segment_heads(&place)?;
         let (index, end) = recovery.replay_all_segments()?;
         recovery.check_no_synced_batch_lost(&end)?;
         let (live, _unused) = recovery.partition_files(&end);
-        Ok(Self { archive: Mutex::new(SegmentArchive { index, live, relocating: None }) })
+        Ok(Self { archive: Mutex::new(WalIndexAndSegments { index, live, relocating: None }) })
     }
 
     pub(crate) fn group_ids(&self) -> Vec<GroupId> {

@@ -13,11 +13,11 @@ use steadfast_codec::types::WalSequence;
 use steadfast_codec::{ByteSource, LittleEndian};
 
 use super::batch::{BLOCK_BYTES, HEAD_BYTES, HEADER_BYTES, MAGIC, SegmentId, VERSION, WalBatchHeader, read_head_seed};
-use super::index::{BatchLocation, WalIndex};
+use super::index::{WalBatchOffset, WalIndex};
 use super::record::{WalRecord, decode_records};
 use super::secret::ChecksumSeed;
-use super::segment::{LiveSegment, SegmentFile, SegmentFilePool, map_io_error, open_segment_file};
-use super::{WalConfig, WalError, WalLocation};
+use super::segment::{LiveWalSegment, SegmentFile, SegmentFilePool, map_io_error, open_segment_file};
+use super::{WalConfig, WalDirectoryAndIdentity, WalError};
 use crate::mutant::Mutant;
 
 /// Bytes of a closing batch's payload.
@@ -37,7 +37,7 @@ impl RecoveredBatch {
 
 /// Returns the header at `offset`, if it verifies. Its payload may not.
 fn verified_header_at(
-    place: &WalLocation,
+    place: &WalDirectoryAndIdentity,
     bytes: &[u8],
     offset: usize,
     secret: ChecksumSeed,
@@ -49,7 +49,7 @@ fn verified_header_at(
 }
 
 pub(super) struct WalRecovery<'a> {
-    location: &'a WalLocation,
+    location: &'a WalDirectoryAndIdentity,
     files: Vec<SegmentFile>,
     /// The files with intact heads.
     heads: BTreeMap<SegmentId, usize>,
@@ -57,24 +57,24 @@ pub(super) struct WalRecovery<'a> {
     secrets: BTreeMap<SegmentId, ChecksumSeed>,
     /// The files already scanned, and their candidate batches that may claim more than the chain.
     scanned: BTreeSet<usize>,
-    candidates: Vec<CandidateHeader>,
+    candidates: Vec<CandidateWalBatchHeader>,
 }
 
 /// What looks like a header, with as many bytes as a closing batch has.
-struct CandidateHeader {
+struct CandidateWalBatchHeader {
     header: WalBatchHeader,
     bytes: Bytes,
 }
 
 /// The last batch of the chain.
-pub(super) struct BatchChainEnd {
+pub(super) struct LastValidWalBatch {
     pub(super) header: WalBatchHeader,
     /// The next segment's seed, if this is a closing batch.
     pub(super) next_seed: Option<ChecksumSeed>,
 }
 
 impl<'a> WalRecovery<'a> {
-    pub(super) fn read_segment_heads(location: &'a WalLocation) -> Result<Self, WalError> {
+    pub(super) fn read_segment_heads(location: &'a WalDirectoryAndIdentity) -> Result<Self, WalError> {
         let mut recovery = Self {
             location,
             files: Vec::new(),
@@ -138,7 +138,7 @@ impl<'a> WalRecovery<'a> {
     }
 
     /// Walks the whole chain. Returns the index that it builds, and where it ends.
-    pub(super) fn replay_all_segments(&mut self) -> Result<(WalIndex, BatchChainEnd), WalError> {
+    pub(super) fn replay_all_segments(&mut self) -> Result<(WalIndex, LastValidWalBatch), WalError> {
         let Some((&highest, &file)) = self.heads.last_key_value() else {
             return Err(self.corruption_error("no segment has a valid header".to_owned()));
         };
@@ -146,7 +146,7 @@ impl<'a> WalRecovery<'a> {
         let last = self.read_batch_chain(highest, &bytes).pop().expect("its head verifies").header;
         let mut segment = last.oldest_needed;
         let mut index = WalIndex::default();
-        let mut end: Option<BatchChainEnd> = None;
+        let mut end: Option<LastValidWalBatch> = None;
         loop {
             let Some(&file) = self.heads.get(&segment) else {
                 return Err(self.corruption_error(format!("segment {} is missing", segment.0)));
@@ -164,7 +164,7 @@ impl<'a> WalRecovery<'a> {
             }
             let next_seed = self.replay_segment(&mut index, &batches, end.is_none())?;
             let header = batches.last().expect("there is the head").header;
-            end = Some(BatchChainEnd { header, next_seed });
+            end = Some(LastValidWalBatch { header, next_seed });
             if segment == highest {
                 break;
             }
@@ -187,7 +187,7 @@ impl<'a> WalRecovery<'a> {
         let mut announced = None;
         for batch in batches {
             let WalBatchHeader { segment, offset, sequence, .. } = batch.header;
-            let at = BatchLocation { segment, offset };
+            let at = WalBatchOffset { segment, offset };
             let skip = if offset == 0 { HEAD_BYTES } else { 0 };
             let read = (skip <= batch.payload.len()).then(|| batch.payload.slice(skip..));
             let read = read.as_ref().and_then(decode_records);
@@ -211,7 +211,7 @@ impl<'a> WalRecovery<'a> {
 
     /// Scans every file for batches that claim that more was synced than was found.  Their payloads need not be intact.
     /// Closing batches, even those that the chain does not reach, reveal the seeds of segments with damaged heads.
-    pub(super) fn check_no_synced_batch_lost(&mut self, end: &BatchChainEnd) -> Result<(), WalError> {
+    pub(super) fn check_no_synced_batch_lost(&mut self, end: &LastValidWalBatch) -> Result<(), WalError> {
         let last = end.header.sequence;
         for file in 0..self.files.len() {
             if !self.scanned.contains(&file) {
@@ -221,7 +221,7 @@ impl<'a> WalRecovery<'a> {
         }
         let mut claims = std::mem::take(&mut self.candidates);
         claims.sort_by_key(|claim| claim.header.segment);
-        for CandidateHeader { header, bytes } in claims {
+        for CandidateWalBatchHeader { header, bytes } in claims {
             let Some(&secret) = self.secrets.get(&header.segment) else { continue };
             if !WalBatchHeader::has_valid_checksum(&bytes, secret) {
                 continue;
@@ -252,14 +252,14 @@ impl<'a> WalRecovery<'a> {
             if is_here && matters {
                 let len = (bytes.len() - offset).min(HEADER_BYTES + CLOSING_BYTES);
                 let bytes = Bytes::copy_from_slice(&bytes[offset..offset + len]);
-                self.candidates.push(CandidateHeader { header, bytes });
+                self.candidates.push(CandidateWalBatchHeader { header, bytes });
             }
         }
     }
 
     /// Rewrites, unchanged, the batches that may not be durable, and syncs them (invariant 7). They are in the last
     /// segment: everything before its head was synced.
-    pub(super) fn rewrite_unsynced(&self, end: &BatchChainEnd) -> Result<(), WalError> {
+    pub(super) fn rewrite_unsynced(&self, end: &LastValidWalBatch) -> Result<(), WalError> {
         let segment = end.header.segment;
         let file = &self.files[self.heads[&segment]];
         let bytes = read_whole_file(file)?;
@@ -276,8 +276,8 @@ impl<'a> WalRecovery<'a> {
     /// Sorts the files into live and reusable ones.
     pub(super) fn partition_files(
         self,
-        end: &BatchChainEnd,
-    ) -> (BTreeMap<SegmentId, Arc<LiveSegment>>, Vec<SegmentFile>) {
+        end: &LastValidWalBatch,
+    ) -> (BTreeMap<SegmentId, Arc<LiveWalSegment>>, Vec<SegmentFile>) {
         let in_use = end.header.oldest_needed..=end.header.segment;
         let mut numbers: BTreeMap<usize, SegmentId> =
             self.heads.iter().map(|(segment, file)| (*file, *segment)).collect();
@@ -286,7 +286,7 @@ impl<'a> WalRecovery<'a> {
             match numbers.remove(&i).filter(|segment| in_use.contains(segment)) {
                 Some(segment) => {
                     let secret = self.secrets[&segment];
-                    live.insert(segment, Arc::new(LiveSegment { file, secret }));
+                    live.insert(segment, Arc::new(LiveWalSegment { file, secret }));
                 }
                 None => unused.push(file),
             }
@@ -297,10 +297,10 @@ impl<'a> WalRecovery<'a> {
     /// Takes the files into use, or makes them ready for it.
     pub(super) fn into_segments(
         self,
-        end: &BatchChainEnd,
+        end: &LastValidWalBatch,
         config: WalConfig,
-    ) -> Result<(BTreeMap<SegmentId, Arc<LiveSegment>>, SegmentFilePool), WalError> {
-        let WalLocation { disk, directory, .. } = self.location;
+    ) -> Result<(BTreeMap<SegmentId, Arc<LiveWalSegment>>, SegmentFilePool), WalError> {
+        let WalDirectoryAndIdentity { disk, directory, .. } = self.location;
         let mut segments = SegmentFilePool::new(Arc::clone(disk), directory, config.segment_bytes);
         let (live, unused) = self.partition_files(end);
         segments.retire_segments(Vec::new(), live.len()).map_err(map_io_error("keep", directory))?;
@@ -315,7 +315,7 @@ impl<'a> WalRecovery<'a> {
     }
 }
 
-impl BatchChainEnd {
+impl LastValidWalBatch {
     /// Whether `head`, with seed `secret`, follows this last batch of a segment.
     fn is_followed_by(&self, head: &WalBatchHeader, secret: ChecksumSeed) -> bool {
         self.next_seed == Some(secret) && is_successor(&self.header, head)

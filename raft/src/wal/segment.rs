@@ -12,7 +12,7 @@ use steadfast_codec::limits;
 use tokio::time::Instant;
 
 use super::secret::ChecksumSeed;
-use super::{WalError, WalLocation};
+use super::{WalDirectoryAndIdentity, WalError};
 use crate::sys::disk::{Disk, DiskFile, DiskSpace, is_disk_full, is_transient};
 
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub(super) struct SegmentFilePool {
     /// How many of them are kept.
     free_max: usize,
     /// Segments that are no longer needed, but may still have readers.
-    retired: Vec<Arc<LiveSegment>>,
+    retired: Vec<Arc<LiveWalSegment>>,
     filling: Option<PreallocatingFile>,
     /// Cached free space, and when it was measured: that costs a system call, and a busy log asks a thousand times a
     /// second.
@@ -112,7 +112,7 @@ impl SegmentFilePool {
 
     /// Reclaims unneeded segments' files, given the live count. Only a synced batch's `oldest_needed` decides that
     /// (invariant 4).
-    pub(super) fn retire_segments(&mut self, unneeded: Vec<Arc<LiveSegment>>, live: usize) -> io::Result<()> {
+    pub(super) fn retire_segments(&mut self, unneeded: Vec<Arc<LiveWalSegment>>, live: usize) -> io::Result<()> {
         self.free_max = limits::SEGMENTS_FREE_MAX.max(live / limits::SEGMENTS_FREE_DIVISOR);
         self.retired.extend(unneeded);
         self.reclaim_unread()
@@ -211,7 +211,7 @@ impl SegmentFilePool {
 }
 
 #[derive(Debug)]
-pub(super) struct LiveSegment {
+pub(super) struct LiveWalSegment {
     pub(super) file: SegmentFile,
     pub(super) secret: ChecksumSeed,
 }
@@ -221,7 +221,7 @@ pub(super) fn map_io_error(action: &'static str, path: &Path) -> impl FnOnce(io:
     move |source| WalError::Io { action, path, source }
 }
 
-pub(super) fn open_segment_file(place: &WalLocation, path: PathBuf) -> Result<SegmentFile, WalError> {
+pub(super) fn open_segment_file(place: &WalDirectoryAndIdentity, path: PathBuf) -> Result<SegmentFile, WalError> {
     let file = place.disk.open(&path).map_err(map_io_error("open", &path))?;
     let bytes = file.len_bytes().map_err(map_io_error("examine", &path))?;
     Ok(SegmentFile { path, file, bytes })

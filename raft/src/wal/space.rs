@@ -245,14 +245,14 @@ impl WalGauges {
 
 /// The groups that should snapshot now, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SnapshotDemand {
+pub(crate) struct GroupsDueForSnapshot {
     /// Their log since the last snapshot is long enough.
     pub due: Vec<GroupId>,
     /// They keep the oldest segment from being freed, and the log has more than it should.
     pub pinning: Vec<GroupId>,
 }
 
-impl SnapshotDemand {
+impl GroupsDueForSnapshot {
     pub(crate) fn includes(&self, group: GroupId) -> bool {
         self.due.contains(&group) || self.pinning.contains(&group)
     }
@@ -260,14 +260,14 @@ impl SnapshotDemand {
 
 /// How much of the disk the log may use, in segments.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SegmentLimits {
+pub(super) struct WalSegmentCountLimits {
     /// Above this many, the groups that pin the oldest are asked to snapshot.
     pub(super) soft_max: usize,
     /// At so many, entries are refused.
     pub(super) hard_max: usize,
 }
 
-impl SegmentLimits {
+impl WalSegmentCountLimits {
     /// Returns the initial limits, before the size of the data is known.
     pub(super) fn new(config: &WalConfig) -> Self {
         Self { soft_max: config.segments_max, hard_max: 2 * config.segments_max }
@@ -301,10 +301,10 @@ impl SegmentLimits {
 /// Returns the groups that should snapshot now, for a log with `used` segments.
 pub(super) fn snapshot_demand(
     config: &WalConfig,
-    allowed: SegmentLimits,
+    allowed: WalSegmentCountLimits,
     index: &WalIndex,
     used: usize,
-) -> SnapshotDemand {
+) -> GroupsDueForSnapshot {
     let disk_bytes = config.segments_max as u64 * config.segment_bytes;
     let least = config.memory_bytes_max.min(disk_bytes) / limits::LOG_SNAPSHOT_DIVISOR;
     let unsaved: Vec<_> =
@@ -318,7 +318,7 @@ pub(super) fn snapshot_demand(
     due.dedup();
     let oldest = index.oldest_segment().filter(|_| allowed.soft_max < used);
     let pins = index.groups.iter().filter(|(_, holding)| oldest.is_some() && holding.oldest_segment() == oldest);
-    SnapshotDemand { due, pinning: pins.map(|(group, _)| *group).collect() }
+    GroupsDueForSnapshot { due, pinning: pins.map(|(group, _)| *group).collect() }
 }
 
 /// If the groups together hold more than `bound` bytes, returns the one that holds most.

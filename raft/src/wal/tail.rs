@@ -10,13 +10,13 @@ use steadfast_codec::types::{BootNumber, DirectoryId, WalSequence};
 use tokio::time::Instant;
 
 use super::WalConfig;
-use super::archive::{self, SegmentArchive};
+use super::archive::{self, WalIndexAndSegments};
 use super::batch::{HEAD_BYTES, HEADER_BYTES, SegmentId, WalBatchBuffer, WalBatchHeader};
-use super::index::BatchLocation;
+use super::index::WalBatchOffset;
 use super::record::{STATE_BYTES_MAX, WalRecord};
 use super::secret::ChecksumSeed;
-use super::segment::{LiveSegment, SegmentFilePool};
-use super::space::{SegmentLimits, SnapshotDemand, WalGauges, snapshot_demand};
+use super::segment::{LiveWalSegment, SegmentFilePool};
+use super::space::{GroupsDueForSnapshot, WalGauges, WalSegmentCountLimits, snapshot_demand};
 use crate::mutant::Mutant;
 
 #[derive(Debug)]
@@ -28,12 +28,12 @@ pub(super) struct WalTail {
     pub(super) align: usize,
     pub(super) segments: SegmentFilePool,
     /// What the log holds. It is locked for moments only, and never while the disk is busy.
-    pub(super) archive: Arc<Mutex<SegmentArchive>>,
-    pub(super) limits: SegmentLimits,
+    pub(super) archive: Arc<Mutex<WalIndexAndSegments>>,
+    pub(super) limits: WalSegmentCountLimits,
     pub(super) gauges: Arc<WalGauges>,
     /// The segment that is written to, and where in it the next batch goes.
     pub(super) segment: SegmentId,
-    pub(super) live: Arc<LiveSegment>,
+    pub(super) live: Arc<LiveWalSegment>,
     pub(super) offset: u64,
     /// The last batch written, and the last for which a sync has returned.
     pub(super) sequence: WalSequence,
@@ -46,7 +46,7 @@ pub(super) struct WalTail {
 }
 
 impl WalTail {
-    fn lock_archive(&self) -> MutexGuard<'_, SegmentArchive> {
+    fn lock_archive(&self) -> MutexGuard<'_, WalIndexAndSegments> {
         archive::lock_archive(&self.archive)
     }
 
@@ -129,7 +129,7 @@ impl WalTail {
 
     /// Makes a batch of `records`, which count as part of the log from here on.
     fn compose_batch(&mut self, records: &[WalRecord]) {
-        let at = BatchLocation { segment: self.segment, offset: self.offset };
+        let at = WalBatchOffset { segment: self.segment, offset: self.offset };
         self.buffer.begin_batch();
         records.iter().for_each(|record| self.buffer.push(record));
         let shared = Arc::clone(&self.archive);
@@ -192,7 +192,7 @@ impl WalTail {
         };
         // Before the next head is written, all before it is durable (invariant 3).
         self.sync()?;
-        self.live = Arc::new(LiveSegment { file: self.segments.take_file()?, secret });
+        self.live = Arc::new(LiveWalSegment { file: self.segments.take_file()?, secret });
         self.begin_segment(self.segment.next())
     }
 
@@ -238,7 +238,7 @@ impl WalTail {
     }
 
     /// Publishes the free space, and returns the groups that should snapshot.
-    pub(super) fn publish_space(&mut self) -> io::Result<SnapshotDemand> {
+    pub(super) fn publish_space(&mut self) -> io::Result<GroupsDueForSnapshot> {
         let files = self.segments.ready_count().saturating_add(self.segments.creatable_count()?);
         let (groups, used, live_bytes, pressure) = {
             let archive = archive::lock_archive(&self.archive);

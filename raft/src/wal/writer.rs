@@ -12,10 +12,10 @@ use steadfast_codec::types::GroupId;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::group_cache::{GroupCaches, lock_ignoring_poison};
+use super::group_cache::{LogCachesByGroup, lock_ignoring_poison};
 use super::index::SnapshotCoverage;
 use super::record::WalRecord;
-use super::space::SnapshotDemand;
+use super::space::GroupsDueForSnapshot;
 use super::tail::WalTail;
 use super::{SyncCallback, archive};
 use crate::mutant::Mutant;
@@ -36,8 +36,8 @@ pub(crate) struct WalWriter {
     callbacks: Vec<SyncCallback>,
     /// Whether the last write failed for lack of space.
     is_stuck: bool,
-    snapshot_demand: watch::FifoWatchSender<SnapshotDemand>,
-    caches: Arc<GroupCaches>,
+    snapshot_demand: watch::FifoWatchSender<GroupsDueForSnapshot>,
+    caches: Arc<LogCachesByGroup>,
     /// The changes whose entries may still be cached, in log order. The last ones are being written.
     appended: VecDeque<(GroupId, u64)>,
     pub(super) wakeup: Arc<WalWriterWakeup>,
@@ -78,8 +78,8 @@ impl WalWriter {
     pub(super) fn new(
         tail: WalTail,
         queue: mpsc::Receiver<WalWriterRequest>,
-        snapshot_demand: watch::FifoWatchSender<SnapshotDemand>,
-        caches: Arc<GroupCaches>,
+        snapshot_demand: watch::FifoWatchSender<GroupsDueForSnapshot>,
+        caches: Arc<LogCachesByGroup>,
     ) -> Self {
         Self {
             tail,

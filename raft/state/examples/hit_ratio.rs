@@ -10,10 +10,10 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::limits;
-use steadfast_codec::types::{Key, LogTime, MapEpoch, Slot, TtlMs, Value};
+use steadfast_codec::types::{Key, LogTime, Slot, SlotMapEpoch, TtlMs, Value};
 use steadfast_state::entry::eviction::{EvictionDirective, EvictionPolicy};
 use steadfast_state::entry::request::KeyCommand;
-use steadfast_state::entry::{CommandEntry, LogCommand};
+use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
 use steadfast_state::keyspace::{KEY_OVERHEAD_BYTES, access_stats};
 use steadfast_state::machine::ShardStateMachine;
 
@@ -61,7 +61,7 @@ fn zipf_trace(exponent: f64) -> Vec<usize> {
 
 /// Replays a trace on one shard's state. Reads are reported with the next write, once the shard is half full.
 fn steadfast_hits(trace: &[usize], room: usize, policy: EvictionPolicy) -> usize {
-    let entry = |at: usize, eviction, command| CommandEntry {
+    let entry = |at: usize, eviction, command| CommandBatchLogEntry {
         stamp: LogTime(at as u64),
         expired_max: 0,
         eviction,
@@ -69,7 +69,7 @@ fn steadfast_hits(trace: &[usize], room: usize, policy: EvictionPolicy) -> usize
     };
     let [first, last] = [0, Slot::COUNT - 1].map(|number| Slot::new(number).expect("a slot"));
     let (mut state, mut reads, mut hits) = (ShardStateMachine::default(), Vec::new(), 0);
-    state.apply(&entry(0, None, LogCommand::OwnSlots { slots: [first..=last].into(), epoch: MapEpoch(1) }));
+    state.apply(&entry(0, None, LogCommand::OwnSlots { slots: [first..=last].into(), epoch: SlotMapEpoch(1) }));
     let bytes_max = room as u64 * (8 + KEY_OVERHEAD_BYTES);
     for (at, number) in trace.iter().enumerate() {
         // Popular keys are no neighbours.

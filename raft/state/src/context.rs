@@ -9,13 +9,13 @@ use std::collections::BTreeSet;
 use steadfast_codec::limits;
 
 use crate::entry::call::CallReply;
-use crate::entry::request::{BatchOptions, RequestMode};
+use crate::entry::request::{BatchExecutionContext, WriteAtomicityMode};
 use crate::failure::Failure;
 use crate::limit;
 
 /// A call's limits and seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CallContext {
+pub struct CommandLimitsAndSeed {
     pub reply_bytes_max: usize,
     /// Most collection items that it may visit.
     pub visits_max: usize,
@@ -24,7 +24,7 @@ pub struct CallContext {
     pub seed: u64,
 }
 
-impl CallContext {
+impl CommandLimitsAndSeed {
     pub fn unlogged(seed: u64) -> Self {
         let (reply_bytes_max, visits_max) = (limits::REPLY_BYTES_MAX, limits::VISITS_MAX);
         Self { reply_bytes_max, visits_max, built_bytes_max: usize::MAX, seed }
@@ -40,19 +40,19 @@ impl CallContext {
     }
 
     /// Returns the inputs of a request's first command.
-    pub(crate) fn of(mode: &RequestMode) -> Self {
+    pub(crate) fn of(mode: &WriteAtomicityMode) -> Self {
         match mode {
-            RequestMode::Single => Self::unlogged(0),
-            RequestMode::Transaction { read_bytes_max, .. } => {
+            WriteAtomicityMode::Single => Self::unlogged(0),
+            WriteAtomicityMode::Transaction { read_bytes_max, .. } => {
                 let reply_bytes_max = usize::try_from(*read_bytes_max).unwrap_or(usize::MAX);
                 Self { reply_bytes_max, ..Self::unlogged(0) }
             }
-            RequestMode::Batch(options) => Self::from_batch(options),
+            WriteAtomicityMode::Batch(options) => Self::from_batch(options),
         }
     }
 
     /// Returns those of a batch's first call.
-    pub(crate) fn from_batch(batch: &BatchOptions) -> Self {
+    pub(crate) fn from_batch(batch: &BatchExecutionContext) -> Self {
         let reply_bytes_max = usize::try_from(batch.output_bytes_max).unwrap_or(usize::MAX);
         let visits_max = usize::try_from(batch.visits_max).unwrap_or(usize::MAX);
         Self { reply_bytes_max, visits_max, built_bytes_max: usize::MAX, seed: batch.seed }
@@ -93,7 +93,7 @@ impl SeededRng {
         &mut self,
         count: i64,
         len: usize,
-        mut visits: VisitBudget<'_>,
+        mut visits: ItemVisitBudget<'_>,
     ) -> Result<Vec<usize>, Failure> {
         let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
         let wanted = if count < 0 && 0 < len { wanted } else { wanted.min(len) };
@@ -120,13 +120,13 @@ impl SeededRng {
 
 /// A call's remaining budget of collection items to visit.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct VisitBudget<'a> {
+pub(crate) struct ItemVisitBudget<'a> {
     pub(crate) left: usize,
     /// Counts the items visited, for a read.
     pub(crate) taken: Option<&'a Cell<usize>>,
 }
 
-impl VisitBudget<'_> {
+impl ItemVisitBudget<'_> {
     pub(crate) fn charge(&mut self, count: usize) -> Result<(), Failure> {
         self.left = self.left.checked_sub(count).ok_or(limit::TOO_MANY_VISITS)?;
         if let Some(taken) = self.taken {

@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_text_is_displayed_as_it_was_parsed() {
+    fn failure_text_round_trips_through_parse_and_display() {
         let known = PREFIXES.iter().map(|(_, prefix)| format!("{prefix}why"));
         for text in known.chain(["", "ERR", "MY own", "OOM other"].map(str::to_owned)) {
             let failure = Failure::parse(&text);

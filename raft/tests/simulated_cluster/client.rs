@@ -14,7 +14,7 @@ use steadfast_codec::types::{Key, Revision, ShardId, Slot, TtlMs, Value};
 use steadfast_raft::node::api::{
     ForwardingMode, FoundKey, FreshnessGuarantee, ReadConsistency, RequestError, ResponseHeader, ShardResponse,
 };
-use steadfast_state::entry::reply::{KeyResult, WriteResult};
+use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
 use steadfast_state::entry::request::{KeyCommand, Predicate, WriteRequest};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -242,8 +242,8 @@ fn write_outcome(result: &WriteResult, header: &ResponseHeader) -> SimOutcome {
     let at = history_position(header);
     match (result, result.results()) {
         (WriteResult::ConditionFailed { current }, _) => SimOutcome::Refused { current: current.map(|it| it.0), at },
-        (_, [KeyResult::Stored { created, .. }]) => SimOutcome::Stored { created: *created, at },
-        (_, [KeyResult::Deleted { existed }]) => SimOutcome::Deleted { existed: *existed, at },
+        (_, [KeyCommandResult::Stored { created, .. }]) => SimOutcome::Stored { created: *created, at },
+        (_, [KeyCommandResult::Deleted { existed }]) => SimOutcome::Deleted { existed: *existed, at },
         _ => unreachable!("these clients only put and delete"),
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{ClusterId, LogPosition, NodeId, ShardId};
-use steadfast_raft::node::NodeSettings;
+use steadfast_raft::node::NodeTuning;
 use steadfast_raft::node::api::{BootstrapRequest, LocalShardStatus, ReplicaStateHash};
 use steadfast_raft::sys::runtime;
 use steadfast_state::entry::eviction::EvictionPolicy;
@@ -75,7 +75,7 @@ impl SimCluster {
         let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
         let evicts = seed % EVICTS_EVERY == 2;
         let memory_bytes_max = evicts.then_some(MEMORY_BYTES_MAX);
-        let settings = NodeSettings { memory_bytes_max, ..random_settings(&mut random) };
+        let settings = NodeTuning { memory_bytes_max, ..random_settings(&mut random) };
         let network = Arc::new(FaultyNetwork::new(&mut random));
         let founders = if random.random_bool(0.25) { 5 } else { 3 };
         let count = founders + spares;
@@ -352,11 +352,11 @@ impl SimCluster {
 }
 
 /// Draws settings that make the log rotate within a run.
-fn random_settings(random: &mut Xoshiro256PlusPlus) -> NodeSettings {
-    NodeSettings {
+fn random_settings(random: &mut Xoshiro256PlusPlus) -> NodeTuning {
+    NodeTuning {
         segment_bytes: [256, 512, 1024][random.random_range(0..3)] << 10,
         segments_max: random.random_range(2..5),
         log_memory_bytes_max: [512, 1024, 4096][random.random_range(0..3)] << 10,
-        ..NodeSettings::default()
+        ..NodeTuning::default()
     }
 }

@@ -17,14 +17,14 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use rand::{Rng, RngExt};
 use steadfast_codec::types::NodeId;
-use steadfast_raft::node::{NodeConfig, NodeIo, NodeSettings};
+use steadfast_raft::node::{NodeConfig, NodeIo, NodeTuning};
 use steadfast_raft::service::Node;
 use steadfast_raft::snapshot::PlainSnapshotStore;
 use steadfast_raft::sys::clock::SimClock;
 use steadfast_raft::sys::disk::{Disk, SimDisk};
 use steadfast_raft::sys::net::sim::SimNetwork;
 use steadfast_raft::sys::net::{PeerAddress, SimHostNetwork};
-use steadfast_raft::sys::runtime::freezer::ProcessFreezer;
+use steadfast_raft::sys::runtime::freezer::SimProcessFreezer;
 use steadfast_raft::sys::runtime::{RuntimeThreads, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -52,7 +52,7 @@ pub(crate) enum CrashDiskEffect {
 #[derive(Clone, Debug)]
 pub(crate) struct SimProcess {
     pub(crate) node: Node,
-    pub(crate) freezer: ProcessFreezer,
+    pub(crate) freezer: SimProcessFreezer,
     pub(crate) since: Instant,
     pub(crate) number: u64,
     pub(crate) machine: usize,
@@ -69,7 +69,7 @@ pub(crate) struct SimMachine {
     pub(crate) sync_latency: Duration,
     network: Arc<FaultyNetwork>,
     trace: SimTrace,
-    settings: NodeSettings,
+    settings: NodeTuning,
     running: watch::FifoWatchSender<Option<SimProcess>>,
     starts: AtomicU64,
     /// When a process here last resumed after a freeze.
@@ -101,7 +101,7 @@ impl SimMachine {
         seed: u64,
         network: &Arc<FaultyNetwork>,
         trace: &SimTrace,
-        settings: &NodeSettings,
+        settings: &NodeTuning,
     ) -> Self {
         let disk = SimDisk::new(seed);
         let sync_latency = Duration::from_millis(seed % SYNC_MS_MAX);
@@ -147,7 +147,7 @@ impl SimMachine {
     pub(crate) async fn start(&self) -> Result<(), String> {
         let disk: Arc<dyn Disk> = Arc::new(self.traced(self.disk.clone()));
         *lock_ignoring_poison(&self.life) = Some(Arc::downgrade(&disk));
-        let freezer = ProcessFreezer::default();
+        let freezer = SimProcessFreezer::default();
         let started = freezer.clone().run(self.launch(disk)).await;
         match started {
             Ok(node) => {

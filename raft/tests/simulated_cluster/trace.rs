@@ -370,7 +370,7 @@ fn the_same_seed_gives_the_same_trace() {
 }
 
 #[test]
-fn trace_divergence_is_located() {
+fn first_divergence_of_two_simulation_traces_is_located() {
     let lines = |text: &str| text.split_inclusive('\n').map(str::to_owned).collect::<Vec<_>>();
     let (one, other) = (lines("a\nb\nc\n"), lines("a\nb\n"));
     assert_eq!(first_divergence(&one, &one), None);

@@ -30,8 +30,8 @@ use steadfast_raft::service::Node;
 use tokio::time::Instant;
 
 use super::large::{CollectionExport, CollectionExportStep, ExportError};
-use crate::http::app::{HttpApp, HttpCaller};
-use crate::http::capacity::HttpCapacity;
+use crate::http::app::{HttpApp, HttpConnectionContext};
+use crate::http::capacity::HttpResourceBudgets;
 use crate::http::kv;
 use crate::http::list::{self, KeyListCursor};
 use crate::http::query::{QueryParam, QueryParams};
@@ -69,7 +69,7 @@ struct ExportParams {
 struct ExportStream {
     node: Node,
     draining: DrainSignal,
-    capacity: Arc<HttpCapacity>,
+    capacity: Arc<HttpResourceBudgets>,
     cluster: ClusterId,
     params: ExportParams,
     /// The previous page's headers.
@@ -80,7 +80,11 @@ struct ExportStream {
     ended: bool,
 }
 
-pub(in crate::http) async fn stream_export(app: &HttpApp, caller: &HttpCaller, request: Request) -> HttpHandlerResult {
+pub(in crate::http) async fn stream_export(
+    app: &HttpApp,
+    caller: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
     let HttpApp { node, capacity, .. } = app;
     let cluster = node.cluster_id().unwrap_or_default();
     let params = parse_export_request(request.uri(), request.headers(), cluster)?;

@@ -14,11 +14,11 @@ use steadfast_raft::node::api::{
     CollectionItemPage, ListedKey, ReadConsistency, RequestError, ResponseHeader, ValueType,
 };
 use steadfast_raft::service::Node;
-use steadfast_raft::service::views::{CollectionView, CollectionViewError};
+use steadfast_raft::service::views::{CollectionSnapshotHandle, CollectionViewError};
 use steadfast_state::entry::call::CallReply;
 use tokio::time::Instant;
 
-use crate::items::CollectionLineBuilder;
+use crate::items::CollectionExportEncoder;
 
 /// Maximum items per `ITEMS`; fewer if they are large.
 const ITEMS_PER_CALL: &str = "4096";
@@ -30,21 +30,21 @@ pub(super) struct CollectionExport {
     listed: ListedKey,
     /// Its first line as of the listing, without the items.
     first: Line,
-    lines: CollectionLineBuilder,
-    source: CollectionSource,
+    lines: CollectionExportEncoder,
+    source: CollectionExportSource,
 }
 
 #[derive(Debug)]
-enum CollectionSource {
+enum CollectionExportSource {
     /// Not chosen yet. The headers are those of the page that listed the key.
     Unopened(Vec<ResponseHeader>),
-    View(CollectionView),
-    Items(ItemsCursor),
+    View(CollectionSnapshotHandle),
+    Items(CollectionExportCursor),
 }
 
 /// How far a collection has been read with `ITEMS`.
 #[derive(Clone, Copy, Debug)]
-struct ItemsCursor {
+struct CollectionExportCursor {
     /// 0 at the start.
     cursor: i64,
     revision: Revision,
@@ -79,8 +79,8 @@ pub(super) enum ExportError {
 impl CollectionExport {
     /// Starts from the key's listing, its first line, and the page's headers.
     pub(super) fn new(listed: &ListedKey, first: Line, seen: &[ResponseHeader]) -> Self {
-        let lines = CollectionLineBuilder::new(first.clone(), listed.kind);
-        Self { listed: listed.clone(), first, lines, source: CollectionSource::Unopened(seen.to_vec()) }
+        let lines = CollectionExportEncoder::new(first.clone(), listed.kind);
+        Self { listed: listed.clone(), first, lines, source: CollectionExportSource::Unopened(seen.to_vec()) }
     }
 
     pub(super) fn into_key(self) -> Bytes {
@@ -95,17 +95,17 @@ impl CollectionExport {
         deadline: Instant,
     ) -> Result<(Option<Line>, CollectionExportStep), ExportError> {
         match &mut self.source {
-            CollectionSource::Unopened(seen) => {
+            CollectionExportSource::Unopened(seen) => {
                 let shard = node.slot_to_shard_fn()(Slot::for_key_bytes(&self.listed.key));
                 let seen = seen.iter().find(|facts| Some(facts.shard) == shard);
                 let seen = seen.expect("a page covers every shard").clone();
                 Ok((None, self.open_source(node, &seen, deadline).await?))
             }
-            CollectionSource::View(view) => Ok(match view.next_page(deadline).await? {
+            CollectionExportSource::View(view) => Ok(match view.next_page(deadline).await? {
                 Some(page) => (self.lines.line_for_page(page), CollectionExportStep::Continue),
                 None => (None, CollectionExportStep::End),
             }),
-            &mut CollectionSource::Items(cursor) => self.read_items(cursor, node, consistency, deadline).await,
+            &mut CollectionExportSource::Items(cursor) => self.read_items(cursor, node, consistency, deadline).await,
         }
     }
 
@@ -121,13 +121,14 @@ impl CollectionExport {
                 let ttl_ms = view.expires_in().map(|ttl| ttl.0);
                 let expires_at_ms = ttl_ms.map(|ttl_ms| node.wall_ms().saturating_add(ttl_ms));
                 let first = Line { ttl_ms, expires_at_ms, ..self.first.clone() };
-                self.lines = CollectionLineBuilder::new(first, view.kind());
-                self.source = CollectionSource::View(view);
+                self.lines = CollectionExportEncoder::new(first, view.kind());
+                self.source = CollectionExportSource::View(view);
             }
             Ok(None) => return Ok(CollectionExportStep::Reread),
             Err(CollectionViewError::OldRelease) => {
                 let revision = self.listed.revision;
-                self.source = CollectionSource::Items(ItemsCursor { cursor: 0, revision, attempts: 1 });
+                self.source =
+                    CollectionExportSource::Items(CollectionExportCursor { cursor: 0, revision, attempts: 1 });
             }
             Err(CollectionViewError::Overloaded) => return Ok(CollectionExportStep::Wait),
             Err(error @ (CollectionViewError::Denied(_) | CollectionViewError::Unavailable(_))) => return Err(error),
@@ -137,7 +138,7 @@ impl CollectionExport {
 
     async fn read_items(
         &mut self,
-        cursor: ItemsCursor,
+        cursor: CollectionExportCursor,
         node: &Node,
         consistency: ReadConsistency,
         deadline: Instant,
@@ -166,8 +167,12 @@ impl CollectionExport {
             if LIST_ATTEMPTS_MAX <= cursor.attempts {
                 return Err(ExportError::ListChanging(key.clone()));
             }
-            self.source = CollectionSource::Items(ItemsCursor { cursor: 0, revision, attempts: cursor.attempts + 1 });
-            self.lines = CollectionLineBuilder::new(self.first.clone(), *listed_kind);
+            self.source = CollectionExportSource::Items(CollectionExportCursor {
+                cursor: 0,
+                revision,
+                attempts: cursor.attempts + 1,
+            });
+            self.lines = CollectionExportEncoder::new(self.first.clone(), *listed_kind);
             return Ok((None, CollectionExportStep::Continue));
         }
         let field_deadlines = field_deadlines.first().map(|field_deadlines| {
@@ -176,7 +181,7 @@ impl CollectionExport {
         });
         let page =
             CollectionItemPage { elements: items.iter().map(reply_as_bytes).collect(), field_deadlines, next: None };
-        self.source = CollectionSource::Items(ItemsCursor { cursor: *next, revision, ..cursor });
+        self.source = CollectionExportSource::Items(CollectionExportCursor { cursor: *next, revision, ..cursor });
         Ok((
             self.lines.line_for_page(page),
             if *next == 0 { CollectionExportStep::End } else { CollectionExportStep::Continue },

@@ -20,7 +20,7 @@ use axum::http::HeaderName;
 use steadfast_cli::api::header;
 
 pub(super) use self::export::stream_export;
-use super::app::{HttpApp, HttpCaller};
+use super::app::{HttpApp, HttpConnectionContext};
 use super::problem;
 use super::response::HttpHandlerResult;
 
@@ -30,7 +30,11 @@ mod large;
 
 const IMPORT_LINES: HeaderName = HeaderName::from_static(header::IMPORT_LINES);
 
-pub(super) async fn handle_import(app: &HttpApp, caller: &HttpCaller, request: Request) -> HttpHandlerResult {
+pub(super) async fn handle_import(
+    app: &HttpApp,
+    caller: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
     let windows = Arc::clone(&app.capacity.import_windows);
     let _running = app.node.begin_import();
     let imported = import::run_import(&app.node, caller.stopping.clone(), windows, request).await;

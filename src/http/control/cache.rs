@@ -9,12 +9,12 @@ use steadfast_cli::api::namespace::NamespaceStats;
 use steadfast_cli::api::ops::text_or_base64;
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
-use steadfast_raft::cluster::status::cache::KeyRanking;
-use steadfast_raft::replica::namespaces::NamespaceCounts;
+use steadfast_raft::cluster::status::cache::TopKeysMetric;
+use steadfast_raft::replica::namespaces::NamespaceCacheStats;
 use steadfast_state::entry::eviction::{EvictionPolicy, UnknownPolicyError};
 
 use super::setting;
-use crate::http::app::{HttpApp, HttpCaller};
+use crate::http::app::{HttpApp, HttpConnectionContext};
 use crate::http::auth;
 use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
@@ -26,7 +26,7 @@ pub(in crate::http) fn handle_cache_stats(app: &HttpApp) -> HttpHandlerResult {
     let node = &app.node;
     let counts = node.cache_stats();
     let namespaces = node.namespace_counts().into_iter().map(|(name, counts)| {
-        let NamespaceCounts { hits, misses, keys, bytes, evicted } = counts;
+        let NamespaceCacheStats { hits, misses, keys, bytes, evicted } = counts;
         (name, NamespaceStats { hits, misses, keys, bytes, evicted })
     });
     let view = CacheView {
@@ -44,7 +44,11 @@ pub(in crate::http) fn handle_cache_stats(app: &HttpApp) -> HttpHandlerResult {
     Ok(json_response(StatusCode::OK, &view))
 }
 
-pub(in crate::http) async fn handle_top_keys(app: &HttpApp, _: &HttpCaller, request: Request) -> HttpHandlerResult {
+pub(in crate::http) async fn handle_top_keys(
+    app: &HttpApp,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
     let (rank, count) = parse_top_keys_query(request.uri())?;
     let top = app.node.top_keys(rank, count).await;
     let key = |it: &steadfast_raft::cluster::status::cache::RankedKey| {
@@ -54,15 +58,15 @@ pub(in crate::http) async fn handle_top_keys(app: &HttpApp, _: &HttpCaller, requ
     Ok(json_response(StatusCode::OK, &TopKeys { keys: top.iter().map(key).collect() }))
 }
 
-fn parse_top_keys_query(uri: &Uri) -> Result<(KeyRanking, usize), Box<Problem>> {
+fn parse_top_keys_query(uri: &Uri) -> Result<(TopKeysMetric, usize), Box<Problem>> {
     let query = QueryParams::parse(uri, &[QueryParam::By, QueryParam::Limit])?;
     let refuse = |detail: String| {
         let hint = "GET /v1/cache/keys?by=bytes&limit=20, or by=uses";
         ErrorCode::BadParameter.with_title("Invalid key ranking", detail, hint)
     };
     let rank = match query.get(QueryParam::By) {
-        None | Some("bytes") => KeyRanking::Bytes,
-        Some("uses") => KeyRanking::Uses,
+        None | Some("bytes") => TopKeysMetric::Bytes,
+        Some("uses") => TopKeysMetric::Uses,
         Some(other) => return Err(refuse(format!("by={other:?} is neither bytes nor uses"))),
     };
     let Some(limit) = query.get(QueryParam::Limit) else { return Ok((rank, KEYS_DEFAULT)) };
@@ -79,7 +83,11 @@ pub(in crate::http) fn handle_get_eviction(app: &HttpApp) -> HttpHandlerResult {
     Ok(policy_response(app.node.eviction_policy()))
 }
 
-pub(in crate::http) async fn handle_set_eviction(app: &HttpApp, _: &HttpCaller, request: Request) -> HttpHandlerResult {
+pub(in crate::http) async fn handle_set_eviction(
+    app: &HttpApp,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
     let (asked, deadline): (Eviction, _) = setting::read_json_request(app, request, EXAMPLE).await?;
     let policy = parse_policy(&asked.policy)?;
     let set = app.node.set_eviction_policy(policy, deadline).await;
@@ -102,13 +110,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_ranked_by_bytes_or_uses() {
+    fn top_keys_query_parses_its_ranking_and_limit() {
         let parsed = |query: &str| {
             let uri: Uri = format!("/v1/cache/keys{query}").parse().expect("a target");
             parse_top_keys_query(&uri).map_err(|problem| problem.code)
         };
-        assert_eq!(parsed(""), Ok((KeyRanking::Bytes, KEYS_DEFAULT)));
-        assert_eq!(parsed("?by=uses&limit=3"), Ok((KeyRanking::Uses, 3)));
+        assert_eq!(parsed(""), Ok((TopKeysMetric::Bytes, KEYS_DEFAULT)));
+        assert_eq!(parsed("?by=uses&limit=3"), Ok((TopKeysMetric::Uses, 3)));
         for bad in ["?by=name", "?limit=0", "?limit=1001", "?limit=x"] {
             assert_eq!(parsed(bad), Err("bad-parameter".to_owned()), "{bad}");
         }

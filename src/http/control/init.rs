@@ -13,7 +13,7 @@ use steadfast_raft::sys::net::PeerAddress;
 use tokio::time::Instant;
 
 use super::view;
-use crate::http::app::{HttpApp, HttpCaller};
+use crate::http::app::{HttpApp, HttpConnectionContext};
 use crate::http::problem::{ErrorCode, init_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::{HttpHandlerResult, json_response};
@@ -28,7 +28,11 @@ const NAME_EACH: &str = "list each node's peer address once: --node a:7401 --nod
                          c:7401, or {\"nodes\": [\"a:7401\", \"b:7401\", \"c:7401\"]}";
 const EXAMPLE: &str = "send {\"nodes\": [\"a:7401\", \"b:7401\", \"c:7401\"]} as application/json";
 
-pub(in crate::http) async fn bootstrap_cluster(app: &HttpApp, _: &HttpCaller, request: Request) -> HttpHandlerResult {
+pub(in crate::http) async fn bootstrap_cluster(
+    app: &HttpApp,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;
@@ -89,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_hosts_and_ports() {
+    fn init_body_nodes_parse_only_as_host_and_port() {
         let body = r#"{"nodes": ["127.0.0.1:7401", "db2.example:7401", "[::1]:7403"]}"#;
         let nodes = ["127.0.0.1:7401", "db2.example:7401", "[::1]:7403"].map(str::to_owned);
         assert_eq!(parse_nodes(body), Ok(nodes.to_vec()));
@@ -101,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_node_lists_are_refused() {
+    fn init_body_with_an_invalid_node_list_is_refused() {
         let refused = Err((400, "bad-init".to_owned()));
         assert_eq!(parse_nodes(r#"{"nodes": []}"#), refused);
         assert_eq!(parse_nodes(r#"{"nodes": ["a:1", "a:1"]}"#), refused);
@@ -117,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn shards_and_replicas_have_defaults() {
+    fn init_body_defaults_the_shard_and_replica_counts() {
         let numbers = |body: &str| {
             let request = parse_init_request(body.as_bytes()).expect("it is well-formed");
             (request.shards, request.replicas)
@@ -133,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn body_must_be_declared_as_json() {
+    fn init_request_needs_a_json_content_type() {
         let check = |media: Option<&'static str>| {
             let mut headers = HeaderMap::new();
             media.map(|media| headers.insert(CONTENT_TYPE, media.parse().expect("a media type")));

@@ -20,7 +20,7 @@ use steadfast_cli::api::membership::{
 };
 use steadfast_cli::api::problem::Problem;
 use steadfast_codec::limits;
-use steadfast_codec::types::{MapEpoch, NodeId, OperationId};
+use steadfast_codec::types::{MembershipOperationId, NodeId, SlotMapEpoch};
 use steadfast_raft::cluster::membership::changes::{self, MembershipChangeError, MembershipChangeRequest};
 use steadfast_raft::cluster::membership::progress::MembershipOperationProgress;
 use steadfast_raft::cluster::placement::plan;
@@ -30,7 +30,7 @@ use steadfast_state::entry::membership::MembershipRequest as Requested;
 use tokio::time::Instant;
 
 use super::init;
-use crate::http::app::{HttpApp, HttpCaller};
+use crate::http::app::{HttpApp, HttpConnectionContext};
 use crate::http::problem::{ErrorCode, extended_problem_response, no_cluster};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::{HttpHandlerResult, json_response};
@@ -43,11 +43,11 @@ const JOIN_EXAMPLE: &str = "send {\"peer\": \"d:7401\"} as application/json; add
 const EMPTY_EXAMPLE: &str = "send no body, or {} as application/json";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct MembershipOptions {
+struct MembershipRequestOptions {
     /// Only return the plan.
     dry_run: bool,
     /// The version of the plan that the operator has seen.
-    plan_version: Option<MapEpoch>,
+    plan_version: Option<SlotMapEpoch>,
     /// The requester and reason: see [`format_requester`].
     requested_by: String,
     deadline: Instant,
@@ -59,11 +59,15 @@ pub(in crate::http) fn handle_list_operations(app: &HttpApp) -> HttpHandlerResul
     Ok(json_response(StatusCode::OK, &Operations { operations }))
 }
 
-pub(in crate::http) fn handle_get_operation(app: &HttpApp, _: &HttpCaller, request: &Request) -> HttpHandlerResult {
+pub(in crate::http) fn handle_get_operation(
+    app: &HttpApp,
+    _: &HttpConnectionContext,
+    request: &Request,
+) -> HttpHandlerResult {
     QueryParams::parse(request.uri(), &[])?;
     require_member(&app.node)?;
     let id = request.uri().path().rsplit('/').next().unwrap_or_default();
-    let known = parse_digits(id).and_then(|id| app.node.operation_progress(OperationId(id)));
+    let known = parse_digits(id).and_then(|id| app.node.operation_progress(MembershipOperationId(id)));
     let known =
         known.ok_or_else(|| ErrorCode::NoSuchOperation.with_detail(format!("this node knows of no operation {id}")))?;
     Ok(json_response(StatusCode::OK, &operation_to_wire(&known)))
@@ -75,12 +79,16 @@ fn require_member(node: &Node) -> Result<(), Box<Problem>> {
 }
 
 /// Adds a node, optionally replacing another.
-pub(in crate::http) async fn add_node(app: &HttpApp, caller: &HttpCaller, request: Request) -> HttpHandlerResult {
+pub(in crate::http) async fn add_node(
+    app: &HttpApp,
+    caller: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;
     body::require_json_type(&head.headers, JOIN_EXAMPLE)?;
-    let options = MembershipOptions::parse(&head.uri, caller.client.address, started)?;
+    let options = MembershipRequestOptions::parse(&head.uri, caller.client.address, started)?;
     body::check_length(&head.headers, BODY_BYTES_MAX)?;
     let body = body::read_body(body, BODY_BYTES_MAX, options.deadline).await?;
     let response = plan_or_start(&app.node, &parse_join(&body)?, &options).await?;
@@ -90,7 +98,7 @@ pub(in crate::http) async fn add_node(app: &HttpApp, caller: &HttpCaller, reques
 /// Applies a change to the node named in the path.
 pub(in crate::http) async fn handle_node_change(
     app: &HttpApp,
-    caller: &HttpCaller,
+    caller: &HttpConnectionContext,
     request: Request,
     asked: fn(NodeId) -> MembershipChangeRequest,
 ) -> HttpHandlerResult {
@@ -102,19 +110,23 @@ pub(in crate::http) async fn handle_node_change(
 /// Applies a cluster-wide change, which has no body.
 pub(in crate::http) async fn handle_cluster_change(
     app: &HttpApp,
-    caller: &HttpCaller,
+    caller: &HttpConnectionContext,
     request: Request,
     asked: MembershipChangeRequest,
 ) -> HttpHandlerResult {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;
-    let options = MembershipOptions::parse(&head.uri, caller.client.address, started)?;
+    let options = MembershipRequestOptions::parse(&head.uri, caller.client.address, started)?;
     body::read_empty_body(&head.headers, body, EMPTY_EXAMPLE, options.deadline).await?;
     plan_or_start(&app.node, &asked, &options).await
 }
 
-async fn plan_or_start(node: &Node, asked: &MembershipChangeRequest, options: &MembershipOptions) -> HttpHandlerResult {
+async fn plan_or_start(
+    node: &Node,
+    asked: &MembershipChangeRequest,
+    options: &MembershipRequestOptions,
+) -> HttpHandlerResult {
     let begun = if options.dry_run {
         let plan = node.plan_membership_change(asked, options.plan_version, options.deadline).await;
         plan.map(|plan| json_response(StatusCode::OK, &plan_to_wire(&plan, asked)))
@@ -142,12 +154,12 @@ fn accepted_response(begun: &MembershipOperationProgress) -> Response {
     response
 }
 
-impl MembershipOptions {
+impl MembershipRequestOptions {
     fn parse(uri: &Uri, sender: IpAddr, started: Instant) -> Result<Self, Box<Problem>> {
         let known = [QueryParam::DryRun, QueryParam::Plan, QueryParam::Reason, QueryParam::Timeout];
         let query = QueryParams::parse(uri, &known)?;
         let planned = query.get(QueryParam::Plan).map(|text| {
-            parse_digits(text).map(MapEpoch).ok_or_else(|| {
+            parse_digits(text).map(SlotMapEpoch).ok_or_else(|| {
                 let detail = format!("plan={text} is not a plan version");
                 ErrorCode::BadParameter.with_hint(detail, "plan=41: the `version` returned by dry_run=true")
             })
@@ -214,7 +226,7 @@ fn plan_to_wire(plan: &plan::PlacementPlan, asked: &MembershipChangeRequest) -> 
 }
 
 /// Returns the empty plan for a change that is already in effect.
-fn noop_plan(already: &changes::RedundantChange) -> Plan {
+fn noop_plan(already: &changes::RedundantMembershipChange) -> Plan {
     let operation = already.operation.as_ref().map(operation_to_wire);
     Plan {
         version: already.at.0,
@@ -238,7 +250,7 @@ fn planned_change_to_wire(change: &plan::PlannedReplicaMove) -> PlannedChange {
     }
 }
 
-fn blocked_to_wire(blocked: &plan::BlockingShard) -> Blocked {
+fn blocked_to_wire(blocked: &plan::PlacementBlockingShard) -> Blocked {
     Blocked { shard: blocked.shard.0, why: blocked.why.clone() }
 }
 
@@ -344,30 +356,34 @@ mod tests {
     use steadfast_cli::api::membership::{Kind, State};
     use steadfast_cli::api::problem::{Outcome, Retry};
     use steadfast_codec::types::{LogTime, ShardId};
-    use steadfast_raft::cluster::membership::changes::RedundantChange;
-    use steadfast_raft::cluster::placement::plan::{BlockingShard, PlacementPlan};
+    use steadfast_raft::cluster::membership::changes::RedundantMembershipChange;
+    use steadfast_raft::cluster::placement::plan::{PlacementBlockingShard, PlacementPlan};
     use steadfast_state::entry::membership::NodeAddresses;
-    use steadfast_state::machine::meta::OperationRecord;
+    use steadfast_state::machine::meta::MembershipOperationRecord;
 
     use super::*;
 
     const REMOVE: MembershipChangeRequest = MembershipChangeRequest::Remove { node: NodeId(3) };
 
-    fn parse_options(query: &str) -> Result<MembershipOptions, (u16, String)> {
+    fn parse_options(query: &str) -> Result<MembershipRequestOptions, (u16, String)> {
         let uri = format!("/v1/placement/pause{query}").parse().expect("a target");
-        MembershipOptions::parse(&uri, [10, 0, 0, 7].into(), Instant::now())
+        MembershipRequestOptions::parse(&uri, [10, 0, 0, 7].into(), Instant::now())
             .map_err(|problem| (problem.status, problem.code))
     }
 
     #[tokio::test(start_paused = true)]
-    async fn change_options_have_defaults_and_are_validated() {
+    async fn membership_change_options_parse_with_defaults_or_are_refused() {
         let plain = parse_options("").expect("none are needed");
         let deadline = Instant::now() + limits::CHANGE_TIMEOUT_DEFAULT;
-        let expected =
-            MembershipOptions { dry_run: false, plan_version: None, requested_by: "10.0.0.7".to_owned(), deadline };
+        let expected = MembershipRequestOptions {
+            dry_run: false,
+            plan_version: None,
+            requested_by: "10.0.0.7".to_owned(),
+            deadline,
+        };
         assert_eq!(plain, expected);
         let all = parse_options("?dry_run=true&plan=41&reason=new%20disk&timeout=1s").expect("all are known");
-        assert_eq!((all.dry_run, all.plan_version), (true, Some(MapEpoch(41))));
+        assert_eq!((all.dry_run, all.plan_version), (true, Some(SlotMapEpoch(41))));
         assert_eq!(all.requested_by, "10.0.0.7 new disk");
         let long = format!("?reason={}", "x".repeat(REASON_BYTES_MAX + 1));
         for bad in ["?dry_run=yes", "?plan=", "?plan=-1", "?plan=x", "?reason=%1b%5b2J", &long] {
@@ -377,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_node_has_an_address_and_may_replace_another() {
+    fn join_body_parses_into_an_add_or_replace_request() {
         let parse = |body: &str| parse_join(body.as_bytes()).map_err(|problem| problem.code);
         let peer = PeerAddress("d:7401".to_owned());
         assert_eq!(parse(r#"{"peer": "d:7401"}"#), Ok(MembershipChangeRequest::Add { peer: peer.clone() }));
@@ -392,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_names_a_node_by_its_number() {
+    fn node_number_is_parsed_from_the_url_path() {
         let node = |id: &str| node_id_from_path(&format!("/v1/cluster/nodes/{id}/drain"));
         assert_eq!(node("12"), Ok(NodeId(12)));
         for bad in ["", "x", "n2", "-1", "+1", "4294967296"] {
@@ -401,9 +417,10 @@ mod tests {
     }
 
     fn unsafe_change_error(needs_another_node: bool) -> MembershipChangeError {
-        let blocked = BlockingShard { shard: ShardId(0), why: "it needs 3 nodes".to_owned(), needs_another_node };
+        let blocked =
+            PlacementBlockingShard { shard: ShardId(0), why: "it needs 3 nodes".to_owned(), needs_another_node };
         MembershipChangeError::Unsafe(PlacementPlan {
-            map_version: MapEpoch(9),
+            map_version: SlotMapEpoch(9),
             changes: Vec::new(),
             blocked: vec![blocked],
             warnings: Vec::new(),
@@ -411,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn rejections_report_the_resulting_state() {
+    fn membership_errors_map_to_http_status_outcome_and_retry() {
         for (error, status, code, outcome, retry) in [
             (MembershipChangeError::NoCluster, 503, "no-cluster", Outcome::NotApplied, Retry::Safe),
             (
@@ -437,7 +454,7 @@ mod tests {
             ),
             (unsafe_change_error(true), 409, "unsafe-change", Outcome::NotApplied, Retry::Never),
             (
-                MembershipChangeError::Outdated { planned: MapEpoch(1), now: MapEpoch(2) },
+                MembershipChangeError::Outdated { planned: SlotMapEpoch(1), now: SlotMapEpoch(2) },
                 412,
                 "plan-outdated",
                 Outcome::NotApplied,
@@ -485,8 +502,9 @@ mod tests {
     }
 
     #[test]
-    fn change_already_in_effect_has_an_empty_plan() {
-        let already = RedundantChange { at: MapEpoch(9), why: "n1 is already drained".into(), operation: None };
+    fn membership_change_already_in_effect_renders_an_empty_plan() {
+        let already =
+            RedundantMembershipChange { at: SlotMapEpoch(9), why: "n1 is already drained".into(), operation: None };
         let plan = serde_json::to_value(noop_plan(&already)).expect("JSON");
         let expected = serde_json::json!({
             "version": 9, "changes": [], "blocked": [], "warnings": [],
@@ -496,12 +514,12 @@ mod tests {
     }
 
     #[test]
-    fn history_records_requester_and_reason() {
+    fn membership_history_json_shows_requester_and_reason() {
         let addresses = NodeAddresses { peer: "d:7401".to_owned(), http: String::new() };
         let request = Requested::Replace { node: NodeId(2), addresses, zone: String::new() };
         let mut progress = MembershipOperationProgress {
-            operation: OperationId(41),
-            record: OperationRecord {
+            operation: MembershipOperationId(41),
+            record: MembershipOperationRecord {
                 request,
                 node: Some(NodeId(4)),
                 requested_by: format_requester([10, 0, 0, 7].into(), "new disk"),

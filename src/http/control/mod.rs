@@ -12,9 +12,9 @@ use steadfast_cli::api::cluster::Version;
 use steadfast_cli::api::limits::Limits;
 use steadfast_cli::api::{many, txn};
 use steadfast_codec::limits;
-use steadfast_raft::node::NodeSettings;
+use steadfast_raft::node::NodeTuning;
 
-use super::app::{HttpApp, HttpCaller};
+use super::app::{HttpApp, HttpConnectionContext};
 use super::head;
 use super::metrics::{MetricsFormat, ProcessGauges};
 use super::problem::{self, ErrorCode};
@@ -43,7 +43,7 @@ pub(super) fn handle_readyz(app: &HttpApp) -> HttpHandlerResult {
     Ok(problem::problem_response(&ErrorCode::NotReady.with_detail(why)))
 }
 
-pub(super) fn handle_metrics(app: &HttpApp, _: &HttpCaller, request: &Request) -> HttpHandlerResult {
+pub(super) fn handle_metrics(app: &HttpApp, _: &HttpConnectionContext, request: &Request) -> HttpHandlerResult {
     QueryParams::parse(request.uri(), &[])?;
     let format = MetricsFormat::from_accept_header(request.headers());
     let certificate_s = app.tls.as_ref().map(TlsContext::seconds_left);
@@ -92,7 +92,7 @@ pub(super) fn list_shards(app: &HttpApp) -> HttpHandlerResult {
 }
 
 /// Returns the limits, including the configurable ones.
-fn effective_limits(settings: &NodeSettings, connections_max: u32) -> Limits {
+fn effective_limits(settings: &NodeTuning, connections_max: u32) -> Limits {
     let segments_max = 2 * settings.segments_max as u64;
     Limits {
         key_bytes_max: limits::KEY_BYTES_MAX as u64,
@@ -136,12 +136,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_follow_settings_and_are_all_documented() {
-        let set = NodeSettings {
+    fn limits_endpoint_follows_settings_and_is_fully_documented() {
+        let set = NodeTuning {
             memory_bytes_max: Some(5 << 20),
             segments_max: 3,
             segment_bytes: 16 << 20,
-            ..NodeSettings::default()
+            ..NodeTuning::default()
         };
         let limits = effective_limits(&set, 500);
         assert_eq!(limits.memory_bytes_max, Some(5 << 20));

@@ -13,7 +13,7 @@ use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceError, Namespa
 use super::setting;
 use super::users::names_from_path;
 use crate::config::ByteSizeSetting;
-use crate::http::app::{HttpApp, HttpCaller};
+use crate::http::app::{HttpApp, HttpConnectionContext};
 use crate::http::auth::with_audit_detail;
 use crate::http::kv;
 use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
@@ -32,7 +32,7 @@ pub(in crate::http) fn handle_list_namespaces(app: &HttpApp) -> HttpHandlerResul
 /// Creates or replaces a namespace.
 pub(in crate::http) async fn handle_set_namespace(
     app: &HttpApp,
-    _: &HttpCaller,
+    _: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
     let [name, _] = names_from_path(&request);
@@ -44,7 +44,7 @@ pub(in crate::http) async fn handle_set_namespace(
 
 pub(in crate::http) async fn handle_delete_namespace(
     app: &HttpApp,
-    _: &HttpCaller,
+    _: &HttpConnectionContext,
     request: Request,
 ) -> HttpHandlerResult {
     let [name, _] = names_from_path(&request);

@@ -8,12 +8,12 @@ use steadfast_cli::api::cluster::{SnapshotAnswer, TransferAnswer, TransferReques
 use steadfast_cli::api::problem::{Problem, Retry};
 use steadfast_codec::limits;
 use steadfast_codec::types::{NodeId, ShardId};
-use steadfast_raft::node::leaders::transfer::{LeaderTransferError, TransferRefusal};
+use steadfast_raft::node::leaders::transfer::{LeaderTransferError, LeaderTransferRefusal};
 use steadfast_raft::node::replicas::snapshot::SnapshotRequestError;
 use tokio::time::Instant;
 
 use super::view;
-use crate::http::app::{HttpApp, HttpCaller};
+use crate::http::app::{HttpApp, HttpConnectionContext};
 use crate::http::problem::{ErrorCode, no_cluster};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::{HttpHandlerResult, json_response};
@@ -30,7 +30,11 @@ const TRANSFER_EXAMPLE: &str = "send {\"to\": 2} as application/json";
 const SNAPSHOT_EXAMPLE: &str = "send no body, or {} as application/json";
 
 /// Transfers a shard's leadership.
-pub(in crate::http) async fn transfer_leadership(app: &HttpApp, _: &HttpCaller, request: Request) -> HttpHandlerResult {
+pub(in crate::http) async fn transfer_leadership(
+    app: &HttpApp,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
     let (node, started) = (&app.node, Instant::now());
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;
@@ -45,7 +49,11 @@ pub(in crate::http) async fn transfer_leadership(app: &HttpApp, _: &HttpCaller, 
 }
 
 /// Takes a snapshot of the replica here.
-pub(in crate::http) async fn take_snapshot(app: &HttpApp, _: &HttpCaller, request: Request) -> HttpHandlerResult {
+pub(in crate::http) async fn take_snapshot(
+    app: &HttpApp,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
     let (node, started) = (&app.node, Instant::now());
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;
@@ -60,7 +68,11 @@ pub(in crate::http) async fn take_snapshot(app: &HttpApp, _: &HttpCaller, reques
 }
 
 /// Returns the local replica's state hash, for comparing replicas.
-pub(in crate::http) async fn handle_shard_hash(app: &HttpApp, _: &HttpCaller, request: Request) -> HttpHandlerResult {
+pub(in crate::http) async fn handle_shard_hash(
+    app: &HttpApp,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
     QueryParams::parse(request.uri(), &[])?;
     let shard = shard_id_from_path(request.uri().path())?;
     let hash =
@@ -89,13 +101,13 @@ fn transfer_problem(error: &LeaderTransferError) -> Box<Problem> {
         LeaderTransferError::NoNode { .. } => ErrorCode::NoSuchNode,
         LeaderTransferError::NoLeader { .. } => ErrorCode::NoLeader,
         LeaderTransferError::Refused { why, .. } => match why {
-            TransferRefusal::JointConsensus => ErrorCode::MembershipChanging,
-            TransferRefusal::NotVoter { .. } => ErrorCode::NotAVoter,
-            TransferRefusal::Unreachable => ErrorCode::Unreachable,
-            TransferRefusal::Lagging { .. } => ErrorCode::Lagging,
-            TransferRefusal::Draining => ErrorCode::Draining,
-            TransferRefusal::JustStarted => ErrorCode::JustStarted,
-            TransferRefusal::DiskFull => {
+            LeaderTransferRefusal::JointConsensus => ErrorCode::MembershipChanging,
+            LeaderTransferRefusal::NotVoter { .. } => ErrorCode::NotAVoter,
+            LeaderTransferRefusal::Unreachable => ErrorCode::Unreachable,
+            LeaderTransferRefusal::Lagging { .. } => ErrorCode::Lagging,
+            LeaderTransferRefusal::Draining => ErrorCode::Draining,
+            LeaderTransferRefusal::JustStarted => ErrorCode::JustStarted,
+            LeaderTransferRefusal::DiskFull => {
                 let title = "The node cannot lead the shard now";
                 let hint = "free space on the node's disk, or choose another node";
                 let problem = ErrorCode::DiskFull.with_title(title, error.to_string(), hint);
@@ -141,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transfer_request_names_exactly_one_node() {
+    fn leader_transfer_body_parses_only_with_exactly_one_node() {
         let parse = |body: &str| parse_transfer(body.as_bytes()).map_err(|problem| problem.status);
         assert_eq!(parse(r#"{"to": 2}"#), Ok(NodeId(2)));
         for bad in ["", "{}", "[]", "2", r#"{"to": "2"}"#, r#"{"to": -1}"#, r#"{"to": 4294967296}"#] {
@@ -151,30 +163,30 @@ mod tests {
     }
 
     #[test]
-    fn refusals_of_a_transfer_have_codes_and_hints() {
+    fn leader_transfer_refusals_map_to_problem_codes_and_hints() {
         let refused = |why| transfer_problem(&LeaderTransferError::Refused { shard: SHARD, why });
         let voters = vec![NodeId(1), NodeId(2)];
         for (why, code) in [
-            (TransferRefusal::JointConsensus, "membership-changing"),
-            (TransferRefusal::NotVoter { voters }, "not-a-voter"),
-            (TransferRefusal::Unreachable, "unreachable"),
-            (TransferRefusal::Lagging { entries: 70 }, "lagging"),
-            (TransferRefusal::Draining, "draining"),
-            (TransferRefusal::DiskFull, "disk-full"),
-            (TransferRefusal::JustStarted, "just-started"),
+            (LeaderTransferRefusal::JointConsensus, "membership-changing"),
+            (LeaderTransferRefusal::NotVoter { voters }, "not-a-voter"),
+            (LeaderTransferRefusal::Unreachable, "unreachable"),
+            (LeaderTransferRefusal::Lagging { entries: 70 }, "lagging"),
+            (LeaderTransferRefusal::Draining, "draining"),
+            (LeaderTransferRefusal::DiskFull, "disk-full"),
+            (LeaderTransferRefusal::JustStarted, "just-started"),
         ] {
             let problem = refused(why);
             assert_eq!(status_and_code(&problem), (409, code));
             assert_eq!((problem.outcome, problem.retry), (Outcome::NotApplied, Retry::Never));
         }
-        let detail = refused(TransferRefusal::NotVoter { voters: vec![NodeId(1), NodeId(2)] }).detail;
+        let detail = refused(LeaderTransferRefusal::NotVoter { voters: vec![NodeId(1), NodeId(2)] }).detail;
         assert!(detail.contains("n1, n2"), "{detail}");
-        let detail = refused(TransferRefusal::Lagging { entries: 70 }).detail;
+        let detail = refused(LeaderTransferRefusal::Lagging { entries: 70 }).detail;
         assert!(detail.contains("70 entries"), "{detail}");
     }
 
     #[test]
-    fn transfer_and_snapshot_failures_report_the_resulting_state() {
+    fn leader_transfer_and_snapshot_errors_map_to_their_outcome() {
         let unknown = transfer_problem(&LeaderTransferError::NoShard { shard: SHARD });
         assert_eq!(status_and_code(&unknown), (404, "no-such-shard"));
         let unknown = transfer_problem(&LeaderTransferError::NoNode { node: NodeId(9) });

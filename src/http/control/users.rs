@@ -12,9 +12,9 @@ use steadfast_state::entry::access::{RoleGrant, UserDirectory, UserRecord, UserT
 use tokio::time::Instant;
 
 use super::setting;
-use crate::access::edit::{self, AclChange, AclChangeError, UserChange};
+use crate::access::edit::{self, AclChange, AclChangeError, AclUserEdit};
 use crate::access::secret;
-use crate::http::app::{HttpApp, HttpCaller};
+use crate::http::app::{HttpApp, HttpConnectionContext};
 use crate::http::auth::with_audit_detail;
 use crate::http::kv;
 use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
@@ -31,7 +31,11 @@ pub(in crate::http) fn handle_list_users(app: &HttpApp) -> HttpHandlerResult {
     Ok(json_response(StatusCode::OK, &users_to_wire(app, &*app.node.users().map_err(unknown)?)))
 }
 
-pub(in crate::http) async fn handle_set_role(app: &HttpApp, _: &HttpCaller, request: Request) -> HttpHandlerResult {
+pub(in crate::http) async fn handle_set_role(
+    app: &HttpApp,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
     let [name, _] = names_from_path(&request);
     let (asked, deadline): (RoleRequest, _) = setting::read_json_request(app, request, ROLE_EXAMPLE).await?;
     let grant = parse_grant(&asked).map_err(|error| acl_error_to_problem(app, &error))?;
@@ -39,7 +43,11 @@ pub(in crate::http) async fn handle_set_role(app: &HttpApp, _: &HttpCaller, requ
     apply_acl_change(app, &AclChange::SetRole(&name, grant), deadline).await.map(|it| with_audit_detail(it, detail))
 }
 
-pub(in crate::http) async fn handle_set_user(app: &HttpApp, _: &HttpCaller, request: Request) -> HttpHandlerResult {
+pub(in crate::http) async fn handle_set_user(
+    app: &HttpApp,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
     let [name, _] = names_from_path(&request);
     let read = setting::read_json_request(app, request, USER_EXAMPLE).await.map_err(|mut problem| {
         if problem.code == ErrorCode::BadJson.spec().name {
@@ -56,17 +64,21 @@ pub(in crate::http) async fn handle_set_user(app: &HttpApp, _: &HttpCaller, requ
         enabled.map(|enabled| format!("enabled {enabled}")),
     ];
     let detail = detail.into_iter().flatten().collect::<Vec<_>>().join("; ");
-    let mut edits = Vec::from_iter(enabled.map(UserChange::Enable));
-    edits.extend(roles.map(|roles| UserChange::Roles(roles.into_iter().collect())));
+    let mut edits = Vec::from_iter(enabled.map(AclUserEdit::Enable));
+    edits.extend(roles.map(|roles| AclUserEdit::Roles(roles.into_iter().collect())));
     if let Some(password) = password {
-        edits.extend([UserChange::ClearPasswords, UserChange::AddPassword(password.into())]);
+        edits.extend([AclUserEdit::ClearPasswords, AclUserEdit::AddPassword(password.into())]);
     }
     let edit = AclChange::SetUser { name: &name, starts_enabled: true, edits };
     apply_acl_change(app, &edit, deadline).await.map(|it| with_audit_detail(it, detail))
 }
 
 /// Creates a token, shown only this once.
-pub(in crate::http) async fn handle_create_token(app: &HttpApp, _: &HttpCaller, request: Request) -> HttpHandlerResult {
+pub(in crate::http) async fn handle_create_token(
+    app: &HttpApp,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
     let [user, name] = names_from_path(&request);
     let (asked, deadline): (TokenRequest, _) = setting::read_json_request(app, request, TOKEN_EXAMPLE).await?;
     let detail = serde_json::json!(asked).to_string();
@@ -80,7 +92,11 @@ pub(in crate::http) async fn handle_create_token(app: &HttpApp, _: &HttpCaller, 
 }
 
 /// Deletes the role, user or token that the path names.
-pub(in crate::http) async fn handle_delete(app: &HttpApp, _: &HttpCaller, request: Request) -> HttpHandlerResult {
+pub(in crate::http) async fn handle_delete(
+    app: &HttpApp,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
     let [name, token] = names_from_path(&request);
     let deadline = setting::check_request_head(app, request.uri(), request.headers())?;
     let edit = match () {

@@ -189,7 +189,7 @@ fn role_to_wire(role: ReplicaRole) -> wire::Role {
 
 #[cfg(test)]
 mod tests {
-    use steadfast_codec::types::{ClusterId, GroupId, LeaderTerm, MapEpoch, ReplicaId, ShardId};
+    use steadfast_codec::types::{ClusterId, GroupId, LeaderTerm, ReplicaId, ShardId, SlotMapEpoch};
     use steadfast_raft::node::api::UnreachableReason;
     use steadfast_raft::sys::net::PeerAddress;
     use steadfast_raft::transport::exchange::ReplicaReport;
@@ -197,13 +197,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn view_reflects_the_nodes_status() {
+    fn cluster_view_json_reflects_the_nodes_status() {
         let term = LeaderTerm { number: 5, leader: ReplicaId::new(NodeId(2), 1) };
         let at = |index| Some(LogPosition { term, index });
         let status = LocalClusterStatus {
             member: Some((ClusterId(0xabc), NodeId(1))),
             stopping: false,
-            map_version: MapEpoch(41),
+            map_version: SlotMapEpoch(41),
             paused: true,
             nodes: vec![NodeStatus {
                 node: NodeId(2),
@@ -305,7 +305,7 @@ mod tests {
         let status = LocalClusterStatus {
             member: Some((ClusterId(0xabc), NodeId(1))),
             stopping: false,
-            map_version: MapEpoch(41),
+            map_version: SlotMapEpoch(41),
             paused: false,
             nodes: vec![heard, never],
             shards: Vec::new(),
@@ -356,11 +356,11 @@ mod tests {
     }
 
     #[test]
-    fn shard_route_names_its_location() {
+    fn routing_table_json_gives_a_shards_slots_replicas_and_leader() {
         let slot = |number| steadfast_codec::types::Slot::new(number).expect("a slot");
         let routing = RoutingInfo {
             cluster: Some(ClusterId(0xabc)),
-            epoch: MapEpoch(4),
+            epoch: SlotMapEpoch(4),
             age_ms: Some(30),
             nodes: vec![(NodeId(2), "http://b:7301".to_owned())],
             shards: vec![ShardRoute {

@@ -21,14 +21,18 @@ use steadfast_state::permissions::{AccessDenied, CommandPermission};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use super::stream::{AdmittedEventStream, EventFraming, EventProducer};
-use crate::http::app::{HttpApp, HttpCaller};
+use super::stream::{AdmittedEventStream, EventFraming, HttpEventStreamProducer};
+use crate::http::app::{HttpApp, HttpConnectionContext};
 use crate::http::problem::{ErrorCode, no_cluster};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::{HttpHandlerResult, json_response};
 use crate::http::{auth, body};
 
-pub(in crate::http) async fn handle_publish(app: &HttpApp, _: &HttpCaller, request: Request) -> HttpHandlerResult {
+pub(in crate::http) async fn handle_publish(
+    app: &HttpApp,
+    _: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
     let (head, body) = request.into_parts();
     auth::check_origin(&head.headers)?;
     let query = QueryParams::parse(&head.uri, &[QueryParam::Channel, QueryParam::Timeout])?;
@@ -44,7 +48,11 @@ pub(in crate::http) async fn handle_publish(app: &HttpApp, _: &HttpCaller, reque
     Ok(json_response(StatusCode::OK, &PublishAnswer { local_subscribers }))
 }
 
-pub(in crate::http) fn handle_subscribe(app: &HttpApp, caller: &HttpCaller, request: &Request) -> HttpHandlerResult {
+pub(in crate::http) fn handle_subscribe(
+    app: &HttpApp,
+    caller: &HttpConnectionContext,
+    request: &Request,
+) -> HttpHandlerResult {
     let query = QueryParams::parse(request.uri(), &[QueryParam::Channels, QueryParam::Patterns])?;
     let stream = AdmittedEventStream::admit(request.headers(), &caller.draining)?;
     let subscription = HttpSubscription::open(&app.node, &query, stream.framing)?;
@@ -175,7 +183,7 @@ impl UnsentPayload {
     }
 }
 
-impl EventProducer for HttpSubscription {
+impl HttpEventStreamProducer for HttpSubscription {
     async fn next_chunk(&mut self) -> Result<Vec<u8>, String> {
         loop {
             let chunk = self.encode_queued();

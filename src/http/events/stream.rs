@@ -32,7 +32,7 @@ pub(super) enum EventFraming {
     Ndjson,
 }
 
-pub(super) trait EventProducer: Send + 'static {
+pub(super) trait HttpEventStreamProducer: Send + 'static {
     /// Waits for the next chunk, or returns why there is none. Cancelling the call loses nothing.
     fn next_chunk(&mut self) -> impl Future<Output = Result<Vec<u8>, String>> + Send;
 
@@ -102,7 +102,7 @@ impl AdmittedEventStream {
         Ok(Self { framing: EventFraming::from_accept_header(headers), draining: draining.clone(), _permit })
     }
 
-    pub(super) fn respond(self, first: Vec<u8>, source: impl EventProducer) -> Response {
+    pub(super) fn respond(self, first: Vec<u8>, source: impl HttpEventStreamProducer) -> Response {
         let framing = self.framing;
         let rest = stream::unfold(Some((self, source)), |open| async move {
             let (mut stream, mut source) = open?;

@@ -13,8 +13,8 @@ use steadfast_raft::service::watch::{OpenWatchError, PrefixWatch, WatchItem};
 use steadfast_state::keyspace::event::{KeyEffect, KeyEvent};
 use tokio::time::Instant;
 
-use super::stream::{AdmittedEventStream, EventFraming, EventProducer};
-use crate::http::app::{HttpApp, HttpCaller};
+use super::stream::{AdmittedEventStream, EventFraming, HttpEventStreamProducer};
+use crate::http::app::{HttpApp, HttpConnectionContext};
 use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
 use crate::http::response::HttpHandlerResult;
@@ -27,7 +27,11 @@ struct WatchEventProducer {
     framing: EventFraming,
 }
 
-pub(in crate::http) async fn handle_watch(app: &HttpApp, caller: &HttpCaller, request: Request) -> HttpHandlerResult {
+pub(in crate::http) async fn handle_watch(
+    app: &HttpApp,
+    caller: &HttpConnectionContext,
+    request: Request,
+) -> HttpHandlerResult {
     let (head, _body) = request.into_parts();
     let query = QueryParams::parse(&head.uri, &KNOWN_PARAMETERS)?;
     let prefix = query.parse_bytes_param(QueryParam::Prefix, QueryParam::Prefix64)?.unwrap_or_default();
@@ -96,7 +100,7 @@ impl WatchEventProducer {
     }
 }
 
-impl EventProducer for WatchEventProducer {
+impl HttpEventStreamProducer for WatchEventProducer {
     async fn next_chunk(&mut self) -> Result<Vec<u8>, String> {
         self.watch.authorize().map_err(|denied| denied.to_string())?;
         let first = self.watch.next().await.map_err(|stalled| stalled.to_string())?;

@@ -27,7 +27,7 @@ pub(super) const BODY_BYTES_MAX: usize = 8 << 20;
 const EXAMPLE: &str = "send [\"EXPIRE\", \"session/7\", 1800] as application/json";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct CommandParams {
+pub(super) struct HttpCommandQueryParams {
     /// The consistency of a read-only command.
     pub(super) consistency: ReadConsistency,
     pub(super) timeout: Duration,
@@ -35,7 +35,7 @@ pub(super) struct CommandParams {
     pub(super) route: ForwardingMode,
 }
 
-impl CommandParams {
+impl HttpCommandQueryParams {
     pub(super) fn parse(uri: &Uri, headers: &HeaderMap) -> Result<Self, Box<Problem>> {
         auth::check_origin(headers)?;
         body::require_json_type(headers, EXAMPLE)?;
@@ -130,7 +130,7 @@ mod tests {
 
     /// `unknown` tells the client to read before retrying.
     #[test]
-    fn errors_that_keep_writes_have_an_unknown_outcome() {
+    fn command_errors_that_may_keep_writes_map_to_an_unknown_outcome() {
         let outcome = |output| reply_to_json(&output).expect_err("it is an error").outcome;
         let why = || "ERR a".to_owned();
         assert_eq!(outcome(CallReply::Failed("a".into())), Outcome::NotApplied);

@@ -125,7 +125,7 @@ fn parse_write_etag(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Wri
     }
 }
 
-/// Reads `*` or one ETag exactly as [`super::problem`] writes it.
+/// Reads `*` or one ETag exactly as [`super::response`] writes it.
 fn parse_etag(value: &HeaderValue) -> Option<WriteEtag> {
     match value.as_bytes() {
         b"*" => Some(WriteEtag::Any),

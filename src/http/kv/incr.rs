@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_body_increments_by_one() {
+    fn empty_incr_body_parses_as_an_increment_by_one() {
         let headers = HeaderMap::new();
         let asked = parse_params("/v1/incr/hits", &headers).expect("good input");
         let counting = asked.into_command(&headers, b"").expect("no body is needed");
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_accept_numbers_or_strings() {
+    fn incr_body_fields_parse_from_numbers_or_strings() {
         let ttl = TtlMs(60_000);
         let full = IncrementCommand { by: -5, initial: 10, min: Some(0), max: Some(i64::MAX), ..default_increment() };
         assert_eq!(
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn incr_takes_keys_conditions_and_routes_like_put() {
+    fn incr_parses_key_condition_and_route_header_like_put() {
         let mut headers = json_headers();
         headers.insert("if-match", HeaderValue::from_static("\"7\""));
         headers.insert("steadfast-route", HeaderValue::from_static("local"));
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_input_is_refused_with_its_position() {
+    fn incr_parser_refuses_bad_keys_parameters_and_bodies() {
         assert_refused(parse_params("/v1/incr/", &json_headers()), 400, "bad-key");
         assert_refused(parse_params("/v1/incr", &json_headers()), 400, "bad-key64");
         assert_refused(parse_params("/v1/incr/a?by=1", &json_headers()), 400, "unknown-parameter");

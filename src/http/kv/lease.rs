@@ -2,24 +2,24 @@
 //! `If-Match` of its PUT; the others wait for that.
 
 use steadfast_raft::service::Node;
-use steadfast_raft::service::blocking::{GetOrLeaseResult, LeaseDurations, WaitError};
+use steadfast_raft::service::blocking::{CacheFillLeaseDurations, GetOrLeaseResult, LongPollReadError};
 
 use super::wait::LongPoll;
 use crate::listener::DrainSignal;
 
 /// A read by a client that can fetch the value itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct LeaseRead {
+pub(super) struct CacheFillLeaseRead {
     /// The key, and how long to wait for another client's fetch.
     pub(super) wait: LongPoll,
-    pub(super) timing: LeaseDurations,
+    pub(super) timing: CacheFillLeaseDurations,
 }
 
 pub(super) async fn read_or_lease(
     node: &Node,
-    fetch: &LeaseRead,
+    fetch: &CacheFillLeaseRead,
     mut draining: DrainSignal,
-) -> Result<GetOrLeaseResult, WaitError> {
+) -> Result<GetOrLeaseResult, LongPollReadError> {
     node.get_or_lease(fetch.wait.as_blocking_read(), fetch.timing, draining.wait()).await
 }
 
@@ -30,7 +30,7 @@ mod tests {
     use bytes::Bytes;
     use futures_util::future::join_all;
     use steadfast_codec::types::{Key, TtlMs, Value};
-    use steadfast_state::entry::reply::{KeyResult, WriteResult};
+    use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
     use steadfast_state::entry::request::{KeyCommand, Predicate, WriteRequest};
     use tokio::sync::watch;
     use tokio::time::{Instant, sleep};
@@ -62,8 +62,8 @@ mod tests {
     async fn request_lease(node: &Node, name: &'static str, [revalidate_s, error_s]: [u64; 2]) -> GetOrLeaseResult {
         let (versions, wait_max, timeout) = (ReadPreconditions::default(), 10 * SECOND, 10 * SECOND);
         let [stale_while_revalidate, stale_if_error] = [revalidate_s, error_s].map(Duration::from_secs);
-        let timing = LeaseDurations { lease: 5 * SECOND, stale_while_revalidate, stale_if_error };
-        let fetch = LeaseRead { wait: LongPoll { key: test_key(name), versions, wait_max, timeout }, timing };
+        let timing = CacheFillLeaseDurations { lease: 5 * SECOND, stale_while_revalidate, stale_if_error };
+        let fetch = CacheFillLeaseRead { wait: LongPoll { key: test_key(name), versions, wait_max, timeout }, timing };
         let phase = watch::Sender::default();
         let draining = DrainSignal::new(phase.subscribe(), None);
         let read = Box::pin(read_or_lease(node, &fetch, draining));
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn only_one_of_a_thousand_callers_gets_the_lease() {
+    fn only_one_of_a_thousand_callers_gets_the_cache_fill_lease() {
         with_node(1, async |node| {
             let caller = async || {
                 let fetched = request_lease(&node, "page", [0, 0]).await;
@@ -81,7 +81,7 @@ mod tests {
                 };
                 sleep(SECOND).await;
                 let stored = put(&node, "page", 60, Some(Predicate::RevisionIs(lease))).await;
-                assert!(matches!(stored.results(), [KeyResult::Stored { created: true, .. }]));
+                assert!(matches!(stored.results(), [KeyCommandResult::Stored { created: true, .. }]));
                 1
             };
             let fetched = join_all((0..CALLERS).map(|_| caller())).await;
@@ -90,19 +90,19 @@ mod tests {
     }
 
     #[test]
-    fn value_fetched_before_a_delete_is_rejected() {
+    fn delete_voids_a_cache_fill_lease_so_its_put_is_rejected() {
         with_node(1, async |node| {
             let lease = request_lease(&node, "page", [0, 0]).await.lease.expect("nobody else asks");
             let (next, deleted) = tokio::join!(request_lease(&node, "page", [0, 0]), async {
                 sleep(SECOND).await;
                 write_command(&node, KeyCommand::Delete(test_key("page")).into()).await
             });
-            assert!(matches!(deleted.results(), [KeyResult::Deleted { existed: false }]));
+            assert!(matches!(deleted.results(), [KeyCommandResult::Deleted { existed: false }]));
             let old = put(&node, "page", 60, Some(Predicate::RevisionIs(lease))).await;
             assert_eq!(old, WriteResult::ConditionFailed { current: None });
             let next = next.lease.expect("who waited is asked at once");
             let new = put(&node, "page", 60, Some(Predicate::RevisionIs(next))).await;
-            assert!(matches!(new.results(), [KeyResult::Stored { created: true, .. }]));
+            assert!(matches!(new.results(), [KeyCommandResult::Stored { created: true, .. }]));
         });
     }
 

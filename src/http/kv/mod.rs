@@ -8,12 +8,12 @@ use steadfast_codec::limits;
 use steadfast_codec::types::Value;
 use steadfast_raft::node::api::{ForwardingMode, RequestError};
 use steadfast_raft::service::Node;
-use steadfast_raft::service::blocking::WaitError;
-use steadfast_state::entry::request::{KeyCommand, RequestMode, WriteRequest};
+use steadfast_raft::service::blocking::LongPollReadError;
+use steadfast_state::entry::request::{KeyCommand, WriteAtomicityMode, WriteRequest};
 use steadfast_state::permissions::CommandPermission;
 use tokio::time::Instant;
 
-use super::app::{HttpApp, HttpCaller};
+use super::app::{HttpApp, HttpConnectionContext};
 use super::body;
 use super::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
 use super::response::HttpHandlerResult;
@@ -38,7 +38,7 @@ pub(super) use request::{parse_consistency, parse_route_header, parse_ttl};
 /// Reads a key, or waits for it.
 pub(super) fn handle_get<'a>(
     app: &'a HttpApp,
-    caller: &'a HttpCaller,
+    caller: &'a HttpConnectionContext,
     request: Request,
 ) -> BoxFuture<'a, HttpHandlerResult> {
     Box::pin(run_key_request(app, &caller.draining, request, request::parse_get))
@@ -46,7 +46,7 @@ pub(super) fn handle_get<'a>(
 
 pub(super) fn handle_put<'a>(
     app: &'a HttpApp,
-    caller: &'a HttpCaller,
+    caller: &'a HttpConnectionContext,
     request: Request,
 ) -> BoxFuture<'a, HttpHandlerResult> {
     Box::pin(run_key_request(app, &caller.draining, request, request::parse_put))
@@ -54,7 +54,7 @@ pub(super) fn handle_put<'a>(
 
 pub(super) fn handle_delete<'a>(
     app: &'a HttpApp,
-    caller: &'a HttpCaller,
+    caller: &'a HttpConnectionContext,
     request: Request,
 ) -> BoxFuture<'a, HttpHandlerResult> {
     Box::pin(run_key_request(app, &caller.draining, request, request::parse_delete))
@@ -108,7 +108,7 @@ async fn run_key_request(
     write_and_respond(&node, command, deadline, &head.uri).await
 }
 
-pub(super) async fn handle_incr(app: &HttpApp, _: &HttpCaller, request: Request) -> HttpHandlerResult {
+pub(super) async fn handle_incr(app: &HttpApp, _: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     let asked = incr::IncrParams::parse(&head.uri, &head.headers)?;
@@ -118,7 +118,7 @@ pub(super) async fn handle_incr(app: &HttpApp, _: &HttpCaller, request: Request)
     write_and_respond(&node, command, deadline, &head.uri).await
 }
 
-pub(super) async fn handle_txn(app: &HttpApp, _: &HttpCaller, request: Request) -> HttpHandlerResult {
+pub(super) async fn handle_txn(app: &HttpApp, _: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
     let started = Instant::now();
     let (head, body) = request.into_parts();
     let asked = txn::TxnParams::parse(&head.uri, &head.headers)?;
@@ -127,10 +127,10 @@ pub(super) async fn handle_txn(app: &HttpApp, _: &HttpCaller, request: Request) 
     write_and_respond(&node, command, deadline, &head.uri).await
 }
 
-pub(super) async fn handle_command(app: &HttpApp, _: &HttpCaller, request: Request) -> HttpHandlerResult {
+pub(super) async fn handle_command(app: &HttpApp, _: &HttpConnectionContext, request: Request) -> HttpHandlerResult {
     let started = Instant::now();
     let (head, body) = request.into_parts();
-    let asked = command::CommandParams::parse(&head.uri, &head.headers)?;
+    let asked = command::HttpCommandQueryParams::parse(&head.uri, &head.headers)?;
     let (node, deadline) = (app.node.with_forwarding(asked.route), started + asked.timeout);
     let words = command::parse_body_args(&body::read_body(body, command::BODY_BYTES_MAX, deadline).await?)?;
     let call = command::build_call(&node, words, deadline).await?;
@@ -149,7 +149,7 @@ pub(super) async fn handle_command(app: &HttpApp, _: &HttpCaller, request: Reque
 }
 
 async fn write_and_respond(node: &Node, request: WriteRequest, deadline: Instant, uri: &Uri) -> HttpHandlerResult {
-    let is_single = request.mode == RequestMode::Single;
+    let is_single = request.mode == WriteAtomicityMode::Single;
     let render = if is_single { response::write_response } else { response::render_txn_response };
     match incr::write_with_reset_ttl(node, request, deadline).await {
         Ok((written, ends_in_ms)) => {
@@ -163,10 +163,12 @@ async fn write_and_respond(node: &Node, request: WriteRequest, deadline: Instant
     }
 }
 
-fn map_wait_error(error: &WaitError, node: &Node, uri: &Uri) -> HttpHandlerResult {
+fn map_wait_error(error: &LongPollReadError, node: &Node, uri: &Uri) -> HttpHandlerResult {
     match error {
-        WaitError::NoReplica(replica) => Ok(response::redirect_response(replica, ForwardingMode::Redirect, uri)),
-        WaitError::Request(error) => error_or_redirect(error, ReadOrWrite::Read, node, uri),
+        LongPollReadError::NoReplica(replica) => {
+            Ok(response::redirect_response(replica, ForwardingMode::Redirect, uri))
+        }
+        LongPollReadError::Request(error) => error_or_redirect(error, ReadOrWrite::Read, node, uri),
     }
 }
 

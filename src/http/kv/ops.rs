@@ -12,7 +12,7 @@ use steadfast_cli::api::problem::Problem;
 use steadfast_codec::types::{Key, Revision, Value};
 use steadfast_raft::node::api::ResponseHeader;
 use steadfast_state::entry::increment::IncrementResult;
-use steadfast_state::entry::reply::KeyResult;
+use steadfast_state::entry::reply::KeyCommandResult;
 use steadfast_state::entry::request::{KeyCommand, Predicate};
 
 use super::{incr, request};
@@ -130,23 +130,23 @@ fn with_position(mut problem: Problem, place: &str) -> Box<Problem> {
 }
 
 /// Returns the result of an operation, fit for JSON.
-pub(in crate::http) fn to_op_result(result: &KeyResult, header: &ResponseHeader) -> OpResult {
+pub(in crate::http) fn to_op_result(result: &KeyCommandResult, header: &ResponseHeader) -> OpResult {
     let revision = Exact(header.applied.0);
     let left_ms = |deadline| header.expires_in(deadline).map(|ttl| ttl.0);
     match *result {
-        KeyResult::Found(None) => OpResult::Get(GetResult::default()),
-        KeyResult::Found(Some(ref it)) => {
+        KeyCommandResult::Found(None) => OpResult::Get(GetResult::default()),
+        KeyCommandResult::Found(Some(ref it)) => {
             OpResult::Get(get_result(it.value.as_bytes(), it.revision, left_ms(it.deadline)))
         }
-        KeyResult::Stored { created, deadline } => {
+        KeyCommandResult::Stored { created, deadline } => {
             OpResult::Put(PutResult { created, revision, expires_in_ms: left_ms(deadline) })
         }
-        KeyResult::Deleted { existed } => OpResult::Delete(DeleteResult { existed }),
-        KeyResult::Incremented(IncrementResult { value, created, deadline }) => {
+        KeyCommandResult::Deleted { existed } => OpResult::Delete(DeleteResult { existed }),
+        KeyCommandResult::Incremented(IncrementResult { value, created, deadline }) => {
             let (value, expires_in_ms) = (Exact(value), left_ms(deadline));
             OpResult::Incr(IncrResult { value, created, revision, expires_in_ms })
         }
-        KeyResult::Output(_) => unreachable!("no operation is a call"),
+        KeyCommandResult::Output(_) => unreachable!("no operation is a call"),
     }
 }
 
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_are_read_as_text_or_base64() {
+    fn json_operations_parse_keys_and_values_as_text_or_base64() {
         assert_eq!(parse_json_op(r#"{"get": {"key": "a"}}"#), Ok((KeyCommand::Get(test_key(b"a")), None)));
         assert_eq!(parse_json_op(r#"{"get": {"key64": "_w"}}"#), Ok((KeyCommand::Get(test_key(b"\xff")), None)));
         let put = |value, ttl, condition| (KeyCommand::Put { key: test_key(b"a"), value, ttl }, condition);
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_their_position() {
+    fn json_operation_parse_errors_name_the_operations_position() {
         assert_refused(r#"{"get": {}}"#, 400, "bad-key", "then[3].get: key is missing");
         assert_refused(r#"{"get": {"key": ""}}"#, 400, "bad-key", "then[3].get: the key is empty");
         assert_refused(r#"{"get": {"key": "a", "key64": "YQ"}}"#, 400, "bad-key", "then[3].get: key and");
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn utf8_values_are_returned_as_text() {
+    fn get_result_json_has_utf8_values_as_text_and_others_as_base64() {
         let text = get_result(b"v", Revision(7), None);
         assert_eq!((text.value.as_deref(), text.value64), (Some("v"), None));
         let bytes = get_result(b"\xff", Revision(7), Some(3));

@@ -17,11 +17,11 @@ use steadfast_cli::api::{duration, header};
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Revision, TtlMs};
 use steadfast_raft::node::api::{ForwardingMode, ReadConsistency};
-use steadfast_raft::service::blocking::LeaseDurations;
+use steadfast_raft::service::blocking::CacheFillLeaseDurations;
 use steadfast_state::entry::request::Predicate;
 
 use super::condition::{self, ReadPreconditions};
-use super::lease::LeaseRead;
+use super::lease::CacheFillLeaseRead;
 use super::wait::LongPoll;
 use crate::http::problem::ErrorCode;
 use crate::http::query::{QueryParam, QueryParams, bad_escape_error};
@@ -60,7 +60,7 @@ pub(super) enum KeyOperation {
     /// Read it once it has changed, or is there.
     Wait(LongPoll),
     /// Read it, or get a lease to fetch it.
-    GetOrLease(LeaseRead),
+    GetOrLease(CacheFillLeaseRead),
     Put {
         key: Key,
         ttl: Option<TtlMs>,
@@ -84,7 +84,7 @@ pub(super) fn parse_get(uri: &Uri, headers: &HeaderMap) -> Result<KeyRequestPara
     let operation = match (parse_lease_timing(&query, consistency)?, wait_max) {
         (Some(timing), wait_max) => {
             let wait = wait(wait_max.unwrap_or(LEASE_DEFAULT));
-            KeyOperation::GetOrLease(LeaseRead { wait, timing })
+            KeyOperation::GetOrLease(CacheFillLeaseRead { wait, timing })
         }
         (None, Some(wait_max)) => KeyOperation::Wait(wait(wait_max)),
         (None, None) => KeyOperation::Get { key, consistency, versions },
@@ -113,7 +113,7 @@ fn bad_wait_error(detail: String) -> Box<Problem> {
 fn parse_lease_timing(
     query: &QueryParams<'_>,
     consistency: ReadConsistency,
-) -> Result<Option<LeaseDurations>, Box<Problem>> {
+) -> Result<Option<CacheFillLeaseDurations>, Box<Problem>> {
     let of = |name: QueryParam| -> Result<Option<Duration>, Box<Problem>> {
         let Some(text) = query.get(name) else { return Ok(None) };
         let ms = duration::parse_ms(text).map_err(|error| bad_lease_error(format!("{}: {error}", name.as_str())))?;
@@ -140,7 +140,7 @@ fn parse_lease_timing(
         return Err(bad_lease_error("a lease must be between 1ms and 1h".to_owned()));
     }
     let (stale_while_revalidate, stale_if_error) = (revalidate.unwrap_or_default(), error.unwrap_or_default());
-    Ok(Some(LeaseDurations { lease, stale_while_revalidate, stale_if_error }))
+    Ok(Some(CacheFillLeaseDurations { lease, stale_while_revalidate, stale_if_error }))
 }
 
 fn bad_lease_error(detail: String) -> Box<Problem> {
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_keys_are_refused() {
+    fn http_request_parser_refuses_invalid_keys() {
         assert_refused(&["GET /v1/kv/"], 400, "bad-key");
         assert_refused(&["GET /v1/kv?key64="], 400, "bad-key");
         assert_refused(&[&format!("PUT /v1/kv/{}", "k".repeat(1_025))], 400, "bad-key");
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn consistency_is_as_requested_or_an_error() {
+    fn consistency_parameter_is_parsed_or_refused() {
         let asked = |query: &str| match parse_request(&[&format!("GET /v1/kv/a{query}")]).expect("good input").operation
         {
             KeyOperation::Get { consistency, .. } => consistency,
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn timeouts_are_bounded_and_have_defaults() {
+    fn timeout_parameter_parses_within_bounds_and_has_defaults() {
         let timeout = |request: &str| parse_request(&[request]).map(|asked| asked.timeout);
         assert_eq!(timeout("GET /v1/kv/a").expect("good"), limits::READ_TIMEOUT_DEFAULT);
         assert_eq!(timeout("PUT /v1/kv/a").expect("good"), limits::WRITE_TIMEOUT_DEFAULT);
@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_accept_etag_lists_as_caches_send_them() {
+    fn get_parses_etag_lists_wildcards_and_weak_etags() {
         let read = |headers: &[&str]| {
             let asked = parse_request(&[&["HEAD /v1/kv/a"], headers].concat()).expect("good input");
             let KeyOperation::Get { versions, .. } = asked.operation else { panic!("it reads") };
@@ -562,7 +562,7 @@ mod tests {
     }
 
     #[test]
-    fn partial_or_encoded_bodies_are_rejected() {
+    fn put_with_content_range_or_content_encoding_is_refused() {
         assert_refused(&["PUT /v1/kv/a", "Content-Range:bytes 2-3/10"], 400, "part-of-a-value");
         for encoded in ["gzip", "identity, br", "aws-chunked"] {
             let encoded = format!("Content-Encoding:{encoded}");
@@ -575,7 +575,7 @@ mod tests {
     }
 
     #[test]
-    fn deletes_accept_preconditions() {
+    fn delete_parses_if_match_into_a_revision_condition() {
         let deleted = parse_request(&["DELETE /v1/kv/a", "If-Match:\"7\""]).expect("good").operation;
         let condition = Some(Predicate::RevisionIs(Revision(7)));
         assert_eq!(deleted, KeyOperation::Delete { key: test_key(b"a"), condition });
@@ -616,14 +616,14 @@ mod tests {
     }
 
     #[test]
-    fn lease_parameters_require_on_miss() {
+    fn cache_fill_lease_parameters_parse_only_with_on_miss() {
         let asked = parse_request(&["GET /v1/kv/a?on_miss=lease&stale_if_error=1m&wait=3s"]);
         let KeyOperation::GetOrLease(fetch) = asked.expect("good input").operation else {
             panic!("it asks for a lease");
         };
         assert_eq!(fetch.wait.wait_max, Duration::from_secs(3));
         let [lease, stale_while_revalidate, stale_if_error] = [10, 0, 60].map(Duration::from_secs);
-        assert_eq!(fetch.timing, LeaseDurations { lease, stale_while_revalidate, stale_if_error });
+        assert_eq!(fetch.timing, CacheFillLeaseDurations { lease, stale_while_revalidate, stale_if_error });
         for bad in [
             "lease=1s",
             "stale_if_error=1s",
@@ -637,7 +637,7 @@ mod tests {
     }
 
     #[test]
-    fn wait_takes_a_duration_and_an_optional_version() {
+    fn long_poll_parses_a_wait_duration_and_an_optional_etag() {
         let wait = |request: &[&str]| match parse_request(request).expect("good input").operation {
             KeyOperation::Wait(wait) => wait,
             KeyOperation::Get { .. }
@@ -664,7 +664,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_read_accepts_min_revision() {
+    fn min_revision_parameter_is_parsed_for_stale_reads() {
         let asked = |target: &str| match parse_request(&[&format!("GET /v1/kv/a?{target}")]) {
             Ok(KeyRequestParams { operation: KeyOperation::Get { consistency, .. }, .. }) => Ok(consistency),
             Ok(other) => panic!("{other:?} is no read"),

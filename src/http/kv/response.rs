@@ -27,7 +27,7 @@ use steadfast_raft::node::api::{
 use steadfast_raft::service::blocking::GetOrLeaseResult;
 use steadfast_state::entry::call::CallReply;
 use steadfast_state::entry::increment::{IncrementError, IncrementResult};
-use steadfast_state::entry::reply::{AbortReason, KeyResult, WriteResult};
+use steadfast_state::entry::reply::{AbortReason, KeyCommandResult, WriteResult};
 
 use super::condition::ReadPreconditions;
 use super::{command, txn};
@@ -137,24 +137,24 @@ pub(super) fn write_response(answer: &ShardResponse<WriteResult>, ends_in_ms: Op
         }
     };
     match *result {
-        KeyResult::Stored { created, deadline } => {
+        KeyCommandResult::Stored { created, deadline } => {
             let mut response = respond(if created { StatusCode::CREATED } else { StatusCode::OK });
             add_version_headers(response.headers_mut(), revision, origin.expires_in(deadline));
             response
         }
-        KeyResult::Deleted { existed } => {
+        KeyCommandResult::Deleted { existed } => {
             let mut response = respond(StatusCode::NO_CONTENT);
             let headers = response.headers_mut();
             headers.insert(REVISION, revision.0.into());
             headers.insert(EXISTED, HeaderValue::from_static(if existed { "true" } else { "false" }));
             response
         }
-        KeyResult::Incremented(IncrementResult { value, created, deadline }) => {
+        KeyCommandResult::Incremented(IncrementResult { value, created, deadline }) => {
             let (value, revision) = (Exact(value), Exact(revision.0));
             let expires_in_ms = origin.expires_in(deadline).map(|ttl| ttl.0);
             increment_response(origin, &IncrAnswer { value, created, revision, expires_in_ms })
         }
-        KeyResult::Found(_) | KeyResult::Output(_) => unreachable!("no single command has these"),
+        KeyCommandResult::Found(_) | KeyCommandResult::Output(_) => unreachable!("no single command has these"),
     }
 }
 
@@ -336,7 +336,7 @@ fn add_version_headers(headers: &mut HeaderMap, revision: Revision, expires_in: 
 mod tests {
     use axum::body::to_bytes;
     use steadfast_cli::api::problem::Problem;
-    use steadfast_codec::types::{LeaderTerm, LogTime, MapEpoch, NodeId, ReplicaId, ShardId, Value};
+    use steadfast_codec::types::{LeaderTerm, LogTime, NodeId, ReplicaId, ShardId, SlotMapEpoch, Value};
     use steadfast_raft::node::api::ValueType;
 
     use super::super::condition::ReadEtags;
@@ -350,7 +350,7 @@ mod tests {
             term: LeaderTerm { number: 5, leader: ReplicaId::new(NodeId(2), 1) },
             applied: Revision(41),
             log_time: LogTime(1_700_000_000_000),
-            map_epoch: MapEpoch(1),
+            map_epoch: SlotMapEpoch(1),
         }
     }
 
@@ -481,7 +481,10 @@ mod tests {
     #[test]
     fn writes_return_the_new_version() {
         let stored = |created, expires_in: Option<TtlMs>| {
-            render_write(WriteResult::executed([KeyResult::Stored { created, deadline: expires_in.map(deadline_in) }]))
+            render_write(WriteResult::executed([KeyCommandResult::Stored {
+                created,
+                deadline: expires_in.map(deadline_in),
+            }]))
         };
         let version = ["cache-control: no-cache", "etag: \"41\"", "steadfast-revision: 41"];
         assert_headers(&stored(true, None), 201, &version);
@@ -493,7 +496,7 @@ mod tests {
     #[test]
     fn deletes_report_whether_the_key_existed() {
         for (existed, line) in [(true, "steadfast-existed: true"), (false, "steadfast-existed: false")] {
-            let response = render_write(WriteResult::executed([KeyResult::Deleted { existed }]));
+            let response = render_write(WriteResult::executed([KeyCommandResult::Deleted { existed }]));
             assert_headers(&response, 204, &["cache-control: no-cache", line, "steadfast-revision: 41"]);
         }
     }
@@ -520,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn one_allocation_holds_all_headers() {
+    fn kv_response_header_values_share_one_allocation() {
         let response = read_response(sample_read(sample_value(Some(TtlMs(1)))), &ReadPreconditions::default());
         // The time that it took comes last, once that is known.
         assert!(response.headers().len() < HEADERS_MAX);
@@ -570,7 +573,7 @@ mod tests {
     async fn increment_returns_json_and_version_headers() {
         let deadline = Some(deadline_in(TtlMs(9)));
         let sum = IncrementResult { value: i64::MAX, created: false, deadline };
-        let response = render_write(WriteResult::executed([KeyResult::Incremented(sum)]));
+        let response = render_write(WriteResult::executed([KeyCommandResult::Incremented(sum)]));
         let more = [
             "cache-control: no-cache",
             "content-type: application/json",

@@ -12,7 +12,7 @@ use steadfast_codec::Encode;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Revision, Slot};
 use steadfast_raft::node::api::{ForwardingMode, ResponseHeader};
-use steadfast_state::entry::reply::KeyResult;
+use steadfast_state::entry::reply::KeyCommandResult;
 use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, WriteRequest};
 
 use super::ops::{self, bad_condition_error};
@@ -131,7 +131,7 @@ fn check_single_slot(transaction: &WriteRequest) -> Result<(), Box<Problem>> {
 pub(super) fn txn_response(
     succeeded: bool,
     changed: bool,
-    results: &[KeyResult],
+    results: &[KeyCommandResult],
     header: &ResponseHeader,
 ) -> TxnAnswer {
     let results = results.iter().map(|result| ops::to_op_result(result, header)).collect();
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_and_both_branches_are_parsed() {
+    fn txn_conditions_and_both_branches_are_parsed() {
         let read = parse_transaction(
             r#"{"if": [{"key": "{a}1", "revision": "7"}, {"key": "{a}2", "exists": false},
                    {"key": "{a}3", "exists": true}, {"key64": "e2F9NA", "value64": "_w"}],
@@ -217,15 +217,15 @@ mod tests {
     }
 
     #[test]
-    fn each_operation_has_its_result() {
+    fn txn_response_renders_a_result_for_each_operation() {
         let deadline = Some(LogTime(1_500));
         let value = Value::try_from(Bytes::from_static(b"v")).expect("short");
         let results = [
-            KeyResult::Found(None),
-            KeyResult::Found(Some(VersionedValue { value, revision: Revision(3), deadline })),
-            KeyResult::Stored { created: true, deadline: None },
-            KeyResult::Deleted { existed: false },
-            KeyResult::Incremented(IncrementResult { value: i64::MAX, created: false, deadline }),
+            KeyCommandResult::Found(None),
+            KeyCommandResult::Found(Some(VersionedValue { value, revision: Revision(3), deadline })),
+            KeyCommandResult::Stored { created: true, deadline: None },
+            KeyCommandResult::Deleted { existed: false },
+            KeyCommandResult::Incremented(IncrementResult { value: i64::MAX, created: false, deadline }),
         ];
         let header = ResponseHeader {
             shard: ShardId(1),
@@ -234,7 +234,7 @@ mod tests {
             term: steadfast_codec::types::LeaderTerm::default(),
             applied: Revision(9),
             log_time: LogTime(1_000),
-            map_epoch: steadfast_codec::types::MapEpoch(1),
+            map_epoch: steadfast_codec::types::SlotMapEpoch(1),
         };
         let json = serde_json::to_value(txn_response(true, true, &results, &header)).expect("JSON");
         let expected = serde_json::json!({

@@ -5,7 +5,7 @@ use std::time::Duration;
 use steadfast_codec::types::Key;
 use steadfast_raft::node::api::{FoundKey, ShardResponse};
 use steadfast_raft::service::Node;
-use steadfast_raft::service::blocking::{BlockingRead, WaitError};
+use steadfast_raft::service::blocking::{LongPollRead, LongPollReadError};
 
 use super::condition::ReadPreconditions;
 use crate::listener::DrainSignal;
@@ -22,8 +22,8 @@ pub(super) struct LongPoll {
 }
 
 impl LongPoll {
-    pub(super) fn as_blocking_read(&self) -> BlockingRead<'_> {
-        BlockingRead { key: &self.key, wait_max: self.wait_max, timeout: self.timeout }
+    pub(super) fn as_blocking_read(&self) -> LongPollRead<'_> {
+        LongPollRead { key: &self.key, wait_max: self.wait_max, timeout: self.timeout }
     }
 }
 
@@ -32,7 +32,7 @@ pub(super) async fn wait_and_read(
     node: &Node,
     wait: &LongPoll,
     mut draining: DrainSignal,
-) -> Result<ShardResponse<Option<FoundKey>>, WaitError> {
+) -> Result<ShardResponse<Option<FoundKey>>, LongPollReadError> {
     let has_changed = |found: Option<&FoundKey>| match (&wait.versions.if_none_match, found) {
         (Some(known), Some(found)) => !known.matches(found.revision),
         (known, found) => known.is_some() || found.is_some(),

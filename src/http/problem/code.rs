@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reference_lists_every_code() {
+    fn the_reference_lists_every_problem_code() {
         let rows = ErrorCode::ALL.iter().map(|code| {
             let ErrorCodeSpec { name, statuses, meaning, advice, .. } = *code.spec();
             let statuses: Vec<_> = statuses.iter().map(u16::to_string).collect();
@@ -497,12 +497,12 @@ mod tests {
     }
 
     #[test]
-    fn codes_are_sorted_and_distinct() {
+    fn problem_codes_are_sorted_and_distinct() {
         assert!(ErrorCode::ALL.is_sorted_by(|one, next| one.spec().name < next.spec().name));
     }
 
     #[test]
-    fn declared_codes_are_those_that_server_and_client_use() {
+    fn declared_problem_codes_are_those_that_server_and_client_use() {
         let server = read_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/http"));
         let client = include_str!("../../../cli/src/api/problem.rs");
         let client = client.split_once("pub mod code {").unwrap().1.split_once("\n}").unwrap().0;

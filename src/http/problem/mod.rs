@@ -211,8 +211,8 @@ fn leader_for_error(error: &RequestError, status: &LocalClusterStatus) -> Option
 
 #[cfg(test)]
 mod tests {
-    use steadfast_codec::types::{MapEpoch, NodeId, Revision};
-    use steadfast_raft::node::api::{InflightLimit, NodeStatus};
+    use steadfast_codec::types::{NodeId, Revision, SlotMapEpoch};
+    use steadfast_raft::node::api::{InflightLimitKind, NodeStatus};
     use steadfast_raft::sys::net::PeerAddress;
     use steadfast_state::entry::namespace::NamespaceViolation;
     use steadfast_state::machine::meta::NodePhase;
@@ -234,7 +234,7 @@ mod tests {
         LocalClusterStatus {
             member: None,
             stopping: false,
-            map_version: MapEpoch(0),
+            map_version: SlotMapEpoch(0),
             paused: false,
             nodes: vec![node],
             shards: vec![],
@@ -254,7 +254,7 @@ mod tests {
                 503,
                 "too-stale",
             ),
-            (RequestRefusal::Overloaded { bound: InflightLimit::Proposals }, 503, "overloaded"),
+            (RequestRefusal::Overloaded { bound: InflightLimitKind::Proposals }, 503, "overloaded"),
             (RequestRefusal::LogFull { node: NODE }, 503, "log-full"),
             (RequestRefusal::DiskFull { node: NODE }, 507, "disk-full"),
             (RequestRefusal::MemoryFull { node: NODE, bound_bytes: 1 }, 507, "memory-full"),
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_write_is_not_applied_and_retryable() {
+    fn refused_write_maps_to_a_not_applied_retryable_problem() {
         for (refusal, http_status, code) in all_refusals() {
             let detail = refusal.to_string();
             let problem =
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_is_named_where_it_is_known() {
+    fn problem_response_names_the_leader_when_it_is_known() {
         let error = RequestError::Unknown(UnknownOutcomeCause::ConnectionLost { node: NODE });
         let problem = request_error_to_problem(&error, ReadOrWrite::Write, &sample_status());
         let leader = Leader { id: 2, http: Some("http://b:7301".to_owned()) };
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unforwarded_request_is_told_the_leader() {
+    fn redirect_error_maps_to_a_421_problem_naming_the_leader() {
         let http = "http://b:7301".to_owned();
         for (is_leader, leader) in [(true, Some(Leader { id: 2, http: Some(http.clone()) })), (false, None)] {
             let redirect = Redirect { shard: SHARD, node: NODE, is_leader, http: http.clone() };
@@ -387,13 +387,13 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_leaves_a_write_unknown() {
+    fn panic_during_a_write_maps_to_an_unknown_outcome_problem() {
         assert_eq!(panic_problem(true).outcome, Outcome::Unknown);
         assert_eq!(panic_problem(false).outcome, Outcome::NotApplied);
     }
 
     #[test]
-    fn problems_match_the_contract() {
+    fn problem_json_has_the_documented_fields_and_content_type() {
         let problem = ErrorCode::BadTtl.with_title("Title", "detail", "hint");
         let json = serde_json::to_value(&*problem).expect("JSON");
         let expected = serde_json::json!({

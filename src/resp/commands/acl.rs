@@ -14,11 +14,13 @@ use steadfast_state::permissions::RequiredAccess;
 use tokio::time::Instant;
 
 use crate::access::audit::DenialRecord;
-use crate::access::edit::{self, AclChange, AclChangeError, UserChange};
+use crate::access::edit::{self, AclChange, AclChangeError, AclUserEdit};
 use crate::access::{DEFAULT_USER, secret};
 use crate::resp::command::CommandFlag::{Admin, Audit};
 use crate::resp::command::ConnectionCommandHandler::{Async, Immediate};
-use crate::resp::command::{CommandInvocation, CommandTable, HandlerResult, Subcommand, UNLIMITED_ARGS, is_keyword};
+use crate::resp::command::{
+    CommandInvocation, ConnectionCommandTable, RespHandlerResult, Subcommand, UNLIMITED_ARGS, is_keyword,
+};
 use crate::resp::port::RedisPortState;
 use crate::resp::reply::{count_reply, map_reply, text_reply};
 
@@ -42,11 +44,11 @@ fn text_list_reply(texts: impl IntoIterator<Item: AsRef<str>>) -> CallReply {
     CallReply::List(texts.into_iter().map(|it| text_reply(it.as_ref())).collect())
 }
 
-fn acl_whoami(it: CommandInvocation<'_>) -> HandlerResult {
+fn acl_whoami(it: CommandInvocation<'_>) -> RespHandlerResult {
     Ok(it.session.login.actor.user.as_deref().map_or(CallReply::Nil, text_reply))
 }
 
-fn acl_cat(CommandInvocation { table, args, .. }: CommandInvocation<'_>) -> HandlerResult {
+fn acl_cat(CommandInvocation { table, args, .. }: CommandInvocation<'_>) -> RespHandlerResult {
     let [asked] = args else { return Ok(text_list_reply(acl_category_names(table))) };
     let group = format!("@{}", asked.to_ascii_lowercase().escape_ascii());
     let named = table.permissions().filter(|it| it.matches_rule(&group));
@@ -57,7 +59,7 @@ fn acl_cat(CommandInvocation { table, args, .. }: CommandInvocation<'_>) -> Hand
     Ok(text_list_reply(names))
 }
 
-fn generate_password(it: CommandInvocation<'_>) -> HandlerResult {
+fn generate_password(it: CommandInvocation<'_>) -> RespHandlerResult {
     let bits = Some(parse_optional_count(it.args, 256)?).filter(|bits| (1..=4_096).contains(bits));
     let bits = bits.ok_or(
         "ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096",
@@ -66,18 +68,18 @@ fn generate_password(it: CommandInvocation<'_>) -> HandlerResult {
     Ok(text_reply(&digits[..bits.div_ceil(4)]))
 }
 
-fn list_users(it: CommandInvocation<'_>) -> HandlerResult {
+fn list_users(it: CommandInvocation<'_>) -> RespHandlerResult {
     let users = known_users(&it.session.port)?;
     Ok(text_list_reply(users.users.keys().map(|name| format_acl_list_line(&users, name))))
 }
 
-fn get_user(it: CommandInvocation<'_>) -> HandlerResult {
+fn get_user(it: CommandInvocation<'_>) -> RespHandlerResult {
     let users = known_users(&it.session.port)?;
     let user = users.users.get(&*String::from_utf8_lossy(&it.args[0]));
     Ok(user.map_or(CallReply::Nil, |user| getuser_reply(&users, user)))
 }
 
-fn acl_log(it: CommandInvocation<'_>) -> HandlerResult {
+fn acl_log(it: CommandInvocation<'_>) -> RespHandlerResult {
     let (audit, now_ms) = (&it.session.port.authenticator.audit, it.session.port.node.wall_ms());
     if it.args.first().is_some_and(|arg| is_keyword(arg, "RESET")) {
         audit.clear_recent();
@@ -90,7 +92,7 @@ fn acl_log(it: CommandInvocation<'_>) -> HandlerResult {
 }
 
 /// Says whether a user may run a command.
-fn acl_dryrun(CommandInvocation { session, table, args, .. }: CommandInvocation<'_>) -> HandlerResult {
+fn acl_dryrun(CommandInvocation { session, table, args, .. }: CommandInvocation<'_>) -> RespHandlerResult {
     let (users, name, command) = (known_users(&session.port)?, &args[0], &args[1..]);
     let not_found = |what, arg: &[u8]| Failure::from(format!("{what} '{}' not found", truncate_for_error(arg)));
     let user = users.users.get(&*String::from_utf8_lossy(name));
@@ -112,7 +114,7 @@ fn parse_optional_count(args: &[Bytes], default: usize) -> Result<usize, Failure
     Ok(usize::try_from(parse_integer(arg).ok_or(NOT_AN_INTEGER)?).unwrap_or(0))
 }
 
-fn acl_category_names(table: CommandTable) -> BTreeSet<&'static str> {
+fn acl_category_names(table: ConnectionCommandTable) -> BTreeSet<&'static str> {
     table.permissions().map(|it| it.category.name()).chain(["read", "write", "dangerous"]).collect()
 }
 
@@ -125,7 +127,7 @@ fn known_users(port: &RedisPortState) -> Result<UserDirectory, Failure> {
     Ok(users)
 }
 
-async fn set_user(CommandInvocation { session, table, args, .. }: CommandInvocation<'_>) -> HandlerResult {
+async fn set_user(CommandInvocation { session, table, args, .. }: CommandInvocation<'_>) -> RespHandlerResult {
     let (port, name, rules) = (&session.port, &args[0], &args[1..]);
     // Report the rule's position, not its text: it may be a password missing its `>`.
     let parsed = rules
@@ -139,7 +141,7 @@ async fn set_user(CommandInvocation { session, table, args, .. }: CommandInvocat
     edited.map(|_| CallReply::Done).map_err(|error| edit_error_to_failure(port, &error))
 }
 
-async fn delete_users(it: CommandInvocation<'_>) -> HandlerResult {
+async fn delete_users(it: CommandInvocation<'_>) -> RespHandlerResult {
     let (port, login) = (&it.session.port, &it.session.login);
     let mut deleted = 0;
     for name in it.args {
@@ -166,11 +168,11 @@ fn edit_error_to_failure(port: &RedisPortState, error: &AclChangeError) -> Failu
     }
 }
 
-fn parse(table: CommandTable, rule: &Bytes) -> Result<UserChange, AclChangeError> {
+fn parse(table: ConnectionCommandTable, rule: &Bytes) -> Result<AclUserEdit, AclChangeError> {
     let invalid = |why: &str| Err(AclChangeError::Invalid(why.to_owned()));
     let rule = match (rule.first(), str::from_utf8(rule)) {
-        (Some(b'>'), _) => return Ok(UserChange::AddPassword(rule.slice(1..))),
-        (Some(b'<'), _) => return Ok(UserChange::RemovePassword(rule.slice(1..))),
+        (Some(b'>'), _) => return Ok(AclUserEdit::AddPassword(rule.slice(1..))),
+        (Some(b'<'), _) => return Ok(AclUserEdit::RemovePassword(rule.slice(1..))),
         (Some(b'#' | b'!'), _) => {
             return invalid("passwords are hashed by Argon2id: give them as >password");
         }
@@ -191,10 +193,10 @@ fn parse(table: CommandTable, rule: &Bytes) -> Result<UserChange, AclChangeError
         };
     }
     match rule.to_ascii_lowercase().as_str() {
-        "on" => Ok(UserChange::Enable(true)),
-        "off" => Ok(UserChange::Enable(false)),
-        "reset" => Ok(UserChange::Reset),
-        "resetpass" => Ok(UserChange::ClearPasswords),
+        "on" => Ok(AclUserEdit::Enable(true)),
+        "off" => Ok(AclUserEdit::Enable(false)),
+        "reset" => Ok(AclUserEdit::Reset),
+        "resetpass" => Ok(AclUserEdit::ClearPasswords),
         "nopass" => invalid("every user needs a password or a token"),
         "allkeys" => parse_key_rule("*", true),
         "allchannels" => parse_channel_rule("*"),
@@ -202,15 +204,15 @@ fn parse(table: CommandTable, rule: &Bytes) -> Result<UserChange, AclChangeError
         "nocommands" => parse_command_rule_edit(table, "-@all"),
         "resetkeys" => Ok(grant_change(|it| (it.is_admin, it.read, it.write, it.watch) = Default::default())),
         "resetchannels" => Ok(grant_change(|it| (it.is_admin, it.channels) = Default::default())),
-        "clearselectors" => Ok(UserChange::Roles(BTreeSet::new())),
+        "clearselectors" => Ok(AclUserEdit::Roles(BTreeSet::new())),
         // RESTORE payloads are always checked.
         "sanitize-payload" | "skip-sanitize-payload" => Ok(grant_change(|_| {})),
         _ => invalid("Syntax error"),
     }
 }
 
-fn grant_change(change: impl Fn(&mut RoleGrant) + Send + Sync + 'static) -> UserChange {
-    UserChange::EditGrant(Box::new(change))
+fn grant_change(change: impl Fn(&mut RoleGrant) + Send + Sync + 'static) -> AclUserEdit {
+    AclUserEdit::EditGrant(Box::new(change))
 }
 
 /// Puts an item last in a list, once.
@@ -219,7 +221,7 @@ fn push_unique(list: &mut Vec<String>, item: &str) {
     list.push(item.to_owned());
 }
 
-fn parse_key_rule(pattern: &str, writes: bool) -> Result<UserChange, AclChangeError> {
+fn parse_key_rule(pattern: &str, writes: bool) -> Result<AclUserEdit, AclChangeError> {
     let prefix = pattern_to_prefix(pattern)?;
     Ok(grant_change(move |grant| {
         push_unique(if writes { &mut grant.write } else { &mut grant.read }, &prefix);
@@ -227,12 +229,12 @@ fn parse_key_rule(pattern: &str, writes: bool) -> Result<UserChange, AclChangeEr
     }))
 }
 
-fn parse_channel_rule(pattern: &str) -> Result<UserChange, AclChangeError> {
+fn parse_channel_rule(pattern: &str) -> Result<AclUserEdit, AclChangeError> {
     let prefix = pattern_to_prefix(pattern)?;
     Ok(grant_change(move |grant| push_unique(&mut grant.channels, &prefix)))
 }
 
-fn parse_command_rule_edit(table: CommandTable, rule: &str) -> Result<UserChange, AclChangeError> {
+fn parse_command_rule_edit(table: ConnectionCommandTable, rule: &str) -> Result<AclUserEdit, AclChangeError> {
     if rule.eq_ignore_ascii_case("+@admin") {
         return Ok(grant_change(|grant| grant.is_admin = true));
     }
@@ -257,7 +259,7 @@ fn pattern_to_prefix(pattern: &str) -> Result<String, AclChangeError> {
 }
 
 /// Returns the stored form of a command rule, if it is valid. No sign means allow.
-pub(super) fn normalize_command_rule(table: CommandTable, rule: &str) -> Result<String, AclChangeError> {
+pub(super) fn normalize_command_rule(table: ConnectionCommandTable, rule: &str) -> Result<String, AclChangeError> {
     let sign = if rule.starts_with('-') { '-' } else { '+' };
     let name = rule.strip_prefix(sign).unwrap_or(rule).to_ascii_lowercase();
     let needs: BTreeSet<RequiredAccess> = match name.split_once('|') {
@@ -282,7 +284,7 @@ pub(super) fn normalize_command_rule(table: CommandTable, rule: &str) -> Result<
 }
 
 /// Returns what a subcommand needs, if it is one that no rule can change.
-fn fixed_required_access(table: CommandTable, command: &str, subcommand: &str) -> Option<RequiredAccess> {
+fn fixed_required_access(table: ConnectionCommandTable, command: &str, subcommand: &str) -> Option<RequiredAccess> {
     let command = table.find_by_name(command.as_bytes())?;
     command.subcommand_names().find(|it| it.eq_ignore_ascii_case(subcommand))?;
     let need = command.permission(subcommand.as_bytes()).access;
@@ -356,7 +358,7 @@ mod tests {
     fn grant_from_rules<'a>(rules: impl Iterator<Item = &'a str>) -> RoleGrant {
         let mut grant = RoleGrant::default();
         for rule in rules {
-            if let Ok(UserChange::EditGrant(change)) = parse(COMMANDS, &Bytes::from(rule.to_owned())) {
+            if let Ok(AclUserEdit::EditGrant(change)) = parse(COMMANDS, &Bytes::from(rule.to_owned())) {
                 change(&mut grant);
             }
         }
@@ -364,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_that_would_grant_more_than_they_say_are_refused() {
+    fn acl_rules_that_would_grant_more_than_they_say_are_refused() {
         for rule in
             ["~app", "~a*b*", "~a?*", "%W~a*", "&news", "nopass", "-info", "-@slow", "-config|get", "(~a*)", "~", ""]
         {

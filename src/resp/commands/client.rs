@@ -12,7 +12,7 @@ use super::info::REDIS_VERSION;
 use crate::access::{self, LoginError};
 use crate::resp::command::CommandFlag::{Admin, Audit};
 use crate::resp::command::ConnectionCommandHandler::Immediate;
-use crate::resp::command::{CommandInvocation, HandlerResult, Subcommand, UNLIMITED_ARGS, is_keyword};
+use crate::resp::command::{CommandInvocation, RespHandlerResult, Subcommand, UNLIMITED_ARGS, is_keyword};
 use crate::resp::reply::{RespVersion, count_reply, map_reply, text_reply, unknown_or_wrong_arity};
 use crate::resp::session::RedisSession;
 
@@ -36,7 +36,7 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
     Subcommand("UNBLOCK", 0..=UNLIMITED_ARGS, &[Admin], Immediate(|it| it.session.port.clients.client_unblock(it.args))),
 ];
 
-pub(super) fn ping(it: CommandInvocation<'_>) -> HandlerResult {
+pub(super) fn ping(it: CommandInvocation<'_>) -> RespHandlerResult {
     Ok(it.args.first().cloned().map_or(CallReply::Status("PONG".into()), CallReply::Bytes))
 }
 
@@ -44,34 +44,34 @@ pub(super) fn subscriber_ping_reply(args: &[Bytes]) -> CallReply {
     CallReply::List(vec![text_reply("pong"), CallReply::Bytes(args.first().cloned().unwrap_or_default())])
 }
 
-pub(super) fn quit(it: CommandInvocation<'_>) -> HandlerResult {
+pub(super) fn quit(it: CommandInvocation<'_>) -> RespHandlerResult {
     it.session.has_quit = true;
     Ok(CallReply::Done)
 }
 
-pub(super) fn reset_connection(CommandInvocation { session, .. }: CommandInvocation<'_>) -> HandlerResult {
+pub(super) fn reset_connection(CommandInvocation { session, .. }: CommandInvocation<'_>) -> RespHandlerResult {
     let new = RedisSession::new(Arc::clone(&session.port), Arc::clone(&session.client));
     let login_deadline = new.login_deadline.map(|it| session.login_deadline.unwrap_or(it));
     *session = RedisSession { login_deadline, ..new };
     Ok(CallReply::Status("RESET".into()))
 }
 
-pub(super) fn read_only(it: CommandInvocation<'_>) -> HandlerResult {
+pub(super) fn read_only(it: CommandInvocation<'_>) -> RespHandlerResult {
     it.session.consistency = ReadConsistency::Stale { max_staleness: None, min_applied: None };
     Ok(CallReply::Done)
 }
 
-pub(super) fn read_write(it: CommandInvocation<'_>) -> HandlerResult {
+pub(super) fn read_write(it: CommandInvocation<'_>) -> RespHandlerResult {
     it.session.consistency = ReadConsistency::default();
     Ok(CallReply::Done)
 }
 
-pub(super) async fn auth(it: CommandInvocation<'_>) -> HandlerResult {
+pub(super) async fn auth(it: CommandInvocation<'_>) -> RespHandlerResult {
     let (secret, user) = it.args.split_last().expect("its arity requires one");
     authenticate(it.session, user.first().map(|user| &user[..]), secret).await
 }
 
-async fn authenticate(session: &mut RedisSession, user: Option<&[u8]>, secret: &[u8]) -> HandlerResult {
+async fn authenticate(session: &mut RedisSession, user: Option<&[u8]>, secret: &[u8]) -> RespHandlerResult {
     let (port, source) = (&session.port, session.client.address().ip());
     if access::has_no_secrets(&port.node) {
         return Err("AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?".into());
@@ -90,7 +90,7 @@ async fn authenticate(session: &mut RedisSession, user: Option<&[u8]>, secret: &
     Ok(CallReply::Done)
 }
 
-pub(super) async fn hello(CommandInvocation { session, args, .. }: CommandInvocation<'_>) -> HandlerResult {
+pub(super) async fn hello(CommandInvocation { session, args, .. }: CommandInvocation<'_>) -> RespHandlerResult {
     let (protocol, mut rest) = match args {
         [] => (session.protocol, args),
         [version, rest @ ..] => match &version[..] {
@@ -144,17 +144,17 @@ pub(super) async fn hello(CommandInvocation { session, args, .. }: CommandInvoca
     ]))
 }
 
-fn client_getname(it: CommandInvocation<'_>) -> HandlerResult {
+fn client_getname(it: CommandInvocation<'_>) -> RespHandlerResult {
     let name = it.session.client.lock_details().name.clone();
     Ok(if name.is_empty() { CallReply::Nil } else { CallReply::Bytes(name) })
 }
 
-fn client_setname(it: CommandInvocation<'_>) -> HandlerResult {
+fn client_setname(it: CommandInvocation<'_>) -> RespHandlerResult {
     it.session.client.lock_details().name = validate_client_name(&it.args[0])?;
     Ok(CallReply::Done)
 }
 
-fn client_setinfo(it: CommandInvocation<'_>) -> HandlerResult {
+fn client_setinfo(it: CommandInvocation<'_>) -> RespHandlerResult {
     let (mut named, value) = (it.session.client.lock_details(), validate_client_name(&it.args[1])?);
     match it.args[0].to_ascii_uppercase().as_slice() {
         b"LIB-NAME" => named.library = value,
@@ -164,19 +164,19 @@ fn client_setinfo(it: CommandInvocation<'_>) -> HandlerResult {
     Ok(CallReply::Done)
 }
 
-fn client_info(CommandInvocation { session, .. }: CommandInvocation<'_>) -> HandlerResult {
+fn client_info(CommandInvocation { session, .. }: CommandInvocation<'_>) -> RespHandlerResult {
     Ok(session.port.clients.client_info(&session.client))
 }
 
-fn client_kill(it: CommandInvocation<'_>) -> HandlerResult {
+fn client_kill(it: CommandInvocation<'_>) -> RespHandlerResult {
     it.session.port.clients.client_kill(it.args, &it.session.client)
 }
 
-fn client_no_touch(it: CommandInvocation<'_>) -> HandlerResult {
+fn client_no_touch(it: CommandInvocation<'_>) -> RespHandlerResult {
     accept_noop_setting(it.args, &["ON", "OFF"]).ok_or_else(|| unknown_or_wrong_arity(&it.argv[1]))
 }
 
-fn client_tracking(it: CommandInvocation<'_>) -> HandlerResult {
+fn client_tracking(it: CommandInvocation<'_>) -> RespHandlerResult {
     accept_noop_setting(it.args, &["OFF"]).ok_or_else(|| match it.args {
         [] => subcommand_arity_error("CLIENT", &it.argv[1]),
         [_] => unknown_or_wrong_arity(&it.argv[1]),

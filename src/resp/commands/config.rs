@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::resp::command::CommandFlag::{Admin, Audit};
 use crate::resp::command::ConnectionCommandHandler::{Async, Immediate};
-use crate::resp::command::{CommandInvocation, HandlerResult, Subcommand, UNLIMITED_ARGS};
+use crate::resp::command::{CommandInvocation, RespHandlerResult, Subcommand, UNLIMITED_ARGS};
 use crate::resp::port::RedisPortState;
 use crate::resp::reply::text_reply;
 
@@ -22,13 +22,13 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
     Subcommand("SET", 2..=UNLIMITED_ARGS, &[Admin, Audit("CONFIG SET")], Async(|it| Box::pin(config_set(it)))),
 ];
 
-fn reset_stats(it: CommandInvocation<'_>) -> HandlerResult {
+fn reset_stats(it: CommandInvocation<'_>) -> RespHandlerResult {
     it.session.port.stats().reset();
     Ok(CallReply::Done)
 }
 
 /// Changes all of these settings, or none.
-async fn config_set(it: CommandInvocation<'_>) -> HandlerResult {
+async fn config_set(it: CommandInvocation<'_>) -> RespHandlerResult {
     let port = &it.session.port;
     let (pairs, []) = it.args.as_chunks() else { return Err(SYNTAX_ERROR) };
     let (mut policy, mut notify, mut own) = (None, None, Vec::new());

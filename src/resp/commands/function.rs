@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::introspection::help_or_unknown_subcommand;
 use crate::resp::command::CommandFlag::{Admin, Audit};
 use crate::resp::command::ConnectionCommandHandler::{Async, Immediate};
-use crate::resp::command::{CommandInvocation, HandlerResult, Subcommand, UNLIMITED_ARGS, is_keyword};
+use crate::resp::command::{CommandInvocation, RespHandlerResult, Subcommand, UNLIMITED_ARGS, is_keyword};
 use crate::resp::port::RedisPortState;
 use crate::resp::reply::{count_reply, map_reply, text_reply};
 
@@ -26,14 +26,14 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
     Subcommand("STATS", 0..=0, &[], Async(|it| Box::pin(function_stats(it)))),
 ];
 
-pub(super) fn function_fallback(it: CommandInvocation<'_>) -> HandlerResult {
+pub(super) fn function_fallback(it: CommandInvocation<'_>) -> RespHandlerResult {
     if is_keyword(&it.args[0], "DUMP") || is_keyword(&it.args[0], "RESTORE") {
         return Err("libraries are copied by FUNCTION LIST WITHCODE and FUNCTION LOAD".into());
     }
     help_or_unknown_subcommand(it)
 }
 
-async fn function_delete(it: CommandInvocation<'_>) -> HandlerResult {
+async fn function_delete(it: CommandInvocation<'_>) -> RespHandlerResult {
     let name = String::from_utf8_lossy(&it.args[0]);
     edit_libraries(&it.session.port, CallReply::Done, |all| {
         all.by_name.remove(&*name).map(drop).ok_or_else(|| "Library not found".into())
@@ -41,7 +41,7 @@ async fn function_delete(it: CommandInvocation<'_>) -> HandlerResult {
     .await
 }
 
-async fn function_flush(it: CommandInvocation<'_>) -> HandlerResult {
+async fn function_flush(it: CommandInvocation<'_>) -> RespHandlerResult {
     if !it.args.iter().all(|arg| is_keyword(arg, "SYNC") || is_keyword(arg, "ASYNC")) {
         return Err("FUNCTION FLUSH only supports SYNC|ASYNC option".into());
     }
@@ -52,7 +52,7 @@ async fn function_flush(it: CommandInvocation<'_>) -> HandlerResult {
     edit_libraries(&it.session.port, CallReply::Done, clear).await
 }
 
-async fn function_stats(it: CommandInvocation<'_>) -> HandlerResult {
+async fn function_stats(it: CommandInvocation<'_>) -> RespHandlerResult {
     it.session.port.sync_libraries().await?;
     let all = &it.session.port.node.libraries().by_name;
     let functions: usize = all.values().map(|library| library.functions.len()).sum();
@@ -60,7 +60,7 @@ async fn function_stats(it: CommandInvocation<'_>) -> HandlerResult {
     Ok(map_reply([("running_script", CallReply::Nil), ("engines", map_reply([("LUA", lua)]))]))
 }
 
-async fn function_load(it: CommandInvocation<'_>) -> HandlerResult {
+async fn function_load(it: CommandInvocation<'_>) -> RespHandlerResult {
     let (code, options) = it.args.split_last().expect("its arity requires one");
     if let Some(other) = options.iter().find(|option| !is_keyword(option, "REPLACE")) {
         return Err(format!("Unknown option given: {}", truncate_for_error(other)).into());
@@ -91,7 +91,7 @@ async fn edit_libraries(
     }
 }
 
-async fn function_list(it: CommandInvocation<'_>) -> HandlerResult {
+async fn function_list(it: CommandInvocation<'_>) -> RespHandlerResult {
     it.session.port.sync_libraries().await?;
     let all = it.session.port.node.libraries();
     let (mut options, mut pattern, mut with_code) = (it.args.iter(), &b"*"[..], false);

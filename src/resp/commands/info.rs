@@ -5,7 +5,7 @@ use std::fmt::Write;
 use bytes::Bytes;
 use procfs::process::Process;
 use procfs::{Current, Meminfo, ProcResult, WithCurrentSystemInfo, ticks_per_second};
-use steadfast_codec::types::MapEpoch;
+use steadfast_codec::types::SlotMapEpoch;
 use steadfast_raft::service::pubsub::SubscriptionKind;
 use steadfast_state::entry::call::CallReply;
 
@@ -120,7 +120,7 @@ fn write_process_memory(lines: &mut Lines) -> ProcResult<()> {
 
 fn write_persistence_section(port: &RedisPortState, lines: &mut Lines) {
     // Clients that see it wait and ask again.
-    lines.add("loading", u8::from(port.node.status().map_version == MapEpoch(0)));
+    lines.add("loading", u8::from(port.node.status().map_version == SlotMapEpoch(0)));
     // Each acknowledged write is on disk, as with appendfsync always.
     lines.add("rdb_changes_since_last_save", 0);
     lines.add("aof_enabled", 1);

@@ -8,12 +8,13 @@ use steadfast_state::permissions::AclCategory;
 
 use crate::resp::command::ConnectionCommandHandler::{Immediate, Subscription};
 use crate::resp::command::{
-    CommandInvocation, CommandTable, ConnectionCommand, HandlerResult, Subcommand, UNLIMITED_ARGS, is_keyword,
+    CommandInvocation, ConnectionCommandSpec, ConnectionCommandTable, RespHandlerResult, Subcommand, UNLIMITED_ARGS,
+    is_keyword,
 };
 use crate::resp::reply::{count_reply, map_reply, text_reply};
 
 pub(super) const SUBCOMMANDS: &[Subcommand] = &[
-    Subcommand("COUNT", 0..=0, &[], Immediate(|it| Ok(count_reply(AnyCommand::all(it.table).count())))),
+    Subcommand("COUNT", 0..=0, &[], Immediate(|it| Ok(count_reply(DataOrConnectionCommand::all(it.table).count())))),
     Subcommand("DOCS", 0..=UNLIMITED_ARGS, &[], Immediate(command_docs)),
     Subcommand("GETKEYS", 1..=UNLIMITED_ARGS, &[], Immediate(command_getkeys)),
     Subcommand("INFO", 0..=UNLIMITED_ARGS, &[], Immediate(command_info)),
@@ -21,20 +22,20 @@ pub(super) const SUBCOMMANDS: &[Subcommand] = &[
 ];
 
 #[derive(Clone, Copy, Debug)]
-enum AnyCommand {
+enum DataOrConnectionCommand {
     Operation(&'static CommandSpec),
-    Connection(&'static ConnectionCommand),
+    Connection(&'static ConnectionCommandSpec),
 }
 
-impl AnyCommand {
-    fn all(table: CommandTable) -> impl Iterator<Item = Self> {
+impl DataOrConnectionCommand {
+    fn all(table: ConnectionCommandTable) -> impl Iterator<Item = Self> {
         // Keyless operations are internal parts of connection commands.
         let operations = OPERATIONS.iter().filter(|it| it.keys != KeySpec::NONE);
         operations.map(|it| Self::Operation(it)).chain(table.0.iter().map(Self::Connection))
     }
 
     /// Finds the commands with these names; all, if there are none.
-    fn find_by_names(table: CommandTable, names: &[Bytes]) -> Vec<Option<Self>> {
+    fn find_by_names(table: ConnectionCommandTable, names: &[Bytes]) -> Vec<Option<Self>> {
         if names.is_empty() {
             return Self::all(table).map(Some).collect();
         }
@@ -92,7 +93,7 @@ impl AnyCommand {
 /// Handles a command's `HELP` subcommand, and rejects unknown subcommands.
 pub(super) fn help_or_unknown_subcommand(
     CommandInvocation { command, args, .. }: CommandInvocation<'_>,
-) -> HandlerResult {
+) -> RespHandlerResult {
     if !is_keyword(&args[0], "HELP") {
         return Err(unknown_subcommand(command.name, &args[0]));
     }
@@ -101,26 +102,26 @@ pub(super) fn help_or_unknown_subcommand(
     Ok(CallReply::List(lines.map(CallReply::Status).collect()))
 }
 
-pub(super) fn command_fallback(it: CommandInvocation<'_>) -> HandlerResult {
+pub(super) fn command_fallback(it: CommandInvocation<'_>) -> RespHandlerResult {
     if it.args.is_empty() { command_info(it) } else { help_or_unknown_subcommand(it) }
 }
 
-fn command_info(it: CommandInvocation<'_>) -> HandlerResult {
-    let commands = AnyCommand::find_by_names(it.table, it.args).into_iter();
-    Ok(CallReply::List(commands.map(|it| it.map_or(CallReply::Nil, AnyCommand::info_reply)).collect()))
+fn command_info(it: CommandInvocation<'_>) -> RespHandlerResult {
+    let commands = DataOrConnectionCommand::find_by_names(it.table, it.args).into_iter();
+    Ok(CallReply::List(commands.map(|it| it.map_or(CallReply::Nil, DataOrConnectionCommand::info_reply)).collect()))
 }
 
-fn command_docs(it: CommandInvocation<'_>) -> HandlerResult {
-    let commands = AnyCommand::find_by_names(it.table, it.args).into_iter();
-    Ok(CallReply::Map(commands.flatten().map(AnyCommand::docs_entry).collect()))
+fn command_docs(it: CommandInvocation<'_>) -> RespHandlerResult {
+    let commands = DataOrConnectionCommand::find_by_names(it.table, it.args).into_iter();
+    Ok(CallReply::Map(commands.flatten().map(DataOrConnectionCommand::docs_entry).collect()))
 }
 
-fn command_list(it: CommandInvocation<'_>) -> HandlerResult {
-    let names = AnyCommand::all(it.table).map(AnyCommand::lowercase_name);
+fn command_list(it: CommandInvocation<'_>) -> RespHandlerResult {
+    let names = DataOrConnectionCommand::all(it.table).map(DataOrConnectionCommand::lowercase_name);
     if it.args.is_empty() { Ok(CallReply::List(names.collect())) } else { Err(SYNTAX_ERROR) }
 }
 
-fn command_getkeys(it: CommandInvocation<'_>) -> HandlerResult {
+fn command_getkeys(it: CommandInvocation<'_>) -> RespHandlerResult {
     let (_, operation) = CommandSpec::by_name(&it.args[0]).ok_or("Invalid command specified")?;
     let args = &it.args[1..];
     if operation.keys != KeySpec::NONE && !CommandArity::from_synopsis(operation.synopsis).accepts(args.len()) {

@@ -12,26 +12,26 @@ use steadfast_state::entry::call::CallReply;
 use steadfast_state::failure::{Failure, FailureKind};
 use tokio::time::Instant;
 
-use crate::resp::command::{CommandInvocation, HandlerResult, is_keyword};
+use crate::resp::command::{CommandInvocation, RespHandlerResult, is_keyword};
 use crate::resp::reply::{count_reply, request_error_reply, text_reply};
 
 /// Keys that `KEYS` returns at most, and their bytes: it has to hold them all at once.
 const KEYS_MAX: usize = 100_000;
 const KEYS_BYTES_MAX: usize = 16 << 20;
 
-pub(super) async fn count_keys(it: CommandInvocation<'_>) -> HandlerResult {
+pub(super) async fn count_keys(it: CommandInvocation<'_>) -> RespHandlerResult {
     let port = &it.session.port;
     let keys = port.node.count_keys(Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
     keys.map(count_reply).map_err(|error| port.error_reply(&error, None, false))
 }
 
-pub(super) async fn random_key(it: CommandInvocation<'_>) -> HandlerResult {
+pub(super) async fn random_key(it: CommandInvocation<'_>) -> RespHandlerResult {
     let port = &it.session.port;
     let key = port.node.random_key(Instant::now() + limits::READ_TIMEOUT_DEFAULT).await;
     Ok(key.map_err(|error| port.error_reply(&error, None, false))?.map_or(CallReply::Nil, CallReply::Bytes))
 }
 
-pub(super) async fn flush_all_keys(it: CommandInvocation<'_>) -> HandlerResult {
+pub(super) async fn flush_all_keys(it: CommandInvocation<'_>) -> RespHandlerResult {
     let is_mode = |arg: &Bytes| is_keyword(arg, "SYNC") || is_keyword(arg, "ASYNC");
     if 1 < it.args.len() || !it.args.iter().all(is_mode) {
         return Err(SYNTAX_ERROR);
@@ -46,7 +46,7 @@ pub(super) async fn flush_all_keys(it: CommandInvocation<'_>) -> HandlerResult {
     Err(Failure::new(FailureKind::OutcomeUnknown, why + "; the same command deletes the rest"))
 }
 
-pub(super) async fn scan(it: CommandInvocation<'_>) -> HandlerResult {
+pub(super) async fn scan(it: CommandInvocation<'_>) -> RespHandlerResult {
     let (node, cursor, options) = (&it.session.login.node, &it.args[0], &it.args[1..]);
     let (mut pattern, mut count, mut kind) = (&b"*"[..], 10, None);
     let (options, rest) = options.as_chunks();
@@ -79,7 +79,7 @@ pub(super) async fn scan(it: CommandInvocation<'_>) -> HandlerResult {
     Ok(CallReply::List(vec![text_reply(&next.to_string()), CallReply::List(keys.collect())]))
 }
 
-pub(super) async fn list_matching_keys(it: CommandInvocation<'_>) -> HandlerResult {
+pub(super) async fn list_matching_keys(it: CommandInvocation<'_>) -> RespHandlerResult {
     let (node, pattern) = (&it.session.login.node, &it.args[0]);
     let (mut keys, mut bytes) = (Vec::new(), 0);
     let walked = for_each_key(node, literal_prefix(pattern), |key| {
@@ -92,7 +92,7 @@ pub(super) async fn list_matching_keys(it: CommandInvocation<'_>) -> HandlerResu
     if walked.await? { Ok(sorted_keys_reply(keys)) } else { Err("too many keys match; use SCAN".into()) }
 }
 
-pub(super) async fn count_in_slot(node: &Node, slot: Slot) -> HandlerResult {
+pub(super) async fn count_in_slot(node: &Node, slot: Slot) -> RespHandlerResult {
     let mut found = 0_u64;
     let walked = for_each_key(node, b"", |key| {
         found += u64::from(Slot::for_key_bytes(key) == slot);
@@ -101,7 +101,7 @@ pub(super) async fn count_in_slot(node: &Node, slot: Slot) -> HandlerResult {
     walked.await.map(|_| count_reply(found))
 }
 
-pub(super) async fn keys_in_slot(node: &Node, slot: Slot, keys_max: usize) -> HandlerResult {
+pub(super) async fn keys_in_slot(node: &Node, slot: Slot, keys_max: usize) -> RespHandlerResult {
     let mut keys = Vec::new();
     let walked = for_each_key(node, b"", |key| {
         if keys.len() < keys_max && Slot::for_key_bytes(key) == slot {

@@ -17,7 +17,7 @@ use super::command::CommandFlag::{
     RunsTransaction, Watches,
 };
 use super::command::ConnectionCommandHandler::{self, Async, Immediate, Subscription};
-use super::command::{CommandTable, UNLIMITED_ARGS, declare_command};
+use super::command::{ConnectionCommandTable, UNLIMITED_ARGS, declare_command};
 use super::subscriptions::SubscriptionCommand;
 use crate::access::edit::AclChangeError;
 
@@ -42,7 +42,7 @@ const SCRIPTING: (AclCategory, RequiredAccess) = (AclCategory::Scripting, Requir
 const ADMIN: (AclCategory, RequiredAccess) = (AclCategory::Admin, RequiredAccess::Admin);
 
 #[rustfmt::skip]
-pub(super) const COMMANDS: CommandTable = CommandTable(&[
+pub(super) const COMMANDS: ConnectionCommandTable = ConnectionCommandTable(&[
     declare_command("ACL", 1..=UNLIMITED_ARGS, CONNECTION, &[DeferredInMulti], Immediate(introspection::help_or_unknown_subcommand))
         .subcommands(acl::SUBCOMMANDS)
         .doc("CAT|DELUSER|DRYRUN|GENPASS|GETUSER|LIST|LOG|SAVE|SETUSER|USERS|WHOAMI [...]",

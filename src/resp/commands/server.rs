@@ -9,7 +9,7 @@ use super::keyspace;
 use crate::resp::cluster::RedisClusterTopology;
 use crate::resp::command::CommandFlag::{Admin, Audit};
 use crate::resp::command::ConnectionCommandHandler::Immediate;
-use crate::resp::command::{CommandInvocation, HandlerResult, Subcommand, UNLIMITED_ARGS};
+use crate::resp::command::{CommandInvocation, RespHandlerResult, Subcommand, UNLIMITED_ARGS};
 use crate::resp::reply::{count_reply, text_reply, unknown_or_wrong_arity};
 
 #[rustfmt::skip]
@@ -37,21 +37,21 @@ pub(super) const SCRIPT: &[Subcommand] = &[
     Subcommand("LOAD", 0..=UNLIMITED_ARGS, &[], Immediate(script_command)),
 ];
 
-pub(super) fn script_command(it: CommandInvocation<'_>) -> HandlerResult {
+pub(super) fn script_command(it: CommandInvocation<'_>) -> RespHandlerResult {
     it.session.port.node.run_script_command(&it.argv[1..])
 }
 
-pub(super) fn role(_: CommandInvocation<'_>) -> HandlerResult {
+pub(super) fn role(_: CommandInvocation<'_>) -> RespHandlerResult {
     Ok(CallReply::List(vec![text_reply("master"), CallReply::Integer(0), CallReply::List(Vec::new())]))
 }
 
-pub(super) fn time(it: CommandInvocation<'_>) -> HandlerResult {
+pub(super) fn time(it: CommandInvocation<'_>) -> RespHandlerResult {
     let ms = it.session.port.node.wall_ms();
     Ok(CallReply::List([ms / 1_000, ms % 1_000 * 1_000].map(|it| text_reply(&it.to_string())).to_vec()))
 }
 
 /// Returns at once how many replicas beside the leader have a write on disk when it is acknowledged.
-pub(super) fn wait_command(it: CommandInvocation<'_>) -> HandlerResult {
+pub(super) fn wait_command(it: CommandInvocation<'_>) -> RespHandlerResult {
     let (timeout, counts) = it.args.split_last().expect("its arity requires one");
     counts.iter().try_for_each(|count| parse_integer(count).map(drop).ok_or(NOT_AN_INTEGER))?;
     if parse_integer(timeout).ok_or("timeout is not an integer or out of range")? < 0 {
@@ -61,11 +61,11 @@ pub(super) fn wait_command(it: CommandInvocation<'_>) -> HandlerResult {
     Ok(count_reply(shards.iter().map(|shard| shard.replicas.len()).min().unwrap_or(0) / 2))
 }
 
-pub(super) fn wait_aof(it: CommandInvocation<'_>) -> HandlerResult {
+pub(super) fn wait_aof(it: CommandInvocation<'_>) -> RespHandlerResult {
     Ok(CallReply::List(vec![CallReply::Integer(1), wait_command(it)?]))
 }
 
-pub(super) async fn cluster_command(it: CommandInvocation<'_>) -> HandlerResult {
+pub(super) async fn cluster_command(it: CommandInvocation<'_>) -> RespHandlerResult {
     let (port, node) = (&it.session.port, &it.session.login.node);
     let Some(cluster) = port.cluster else {
         return Err("This instance has cluster support disabled: use the port of --redis-cluster".into());

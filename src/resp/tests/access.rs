@@ -59,7 +59,7 @@ fn command_variants(permission: CommandPermission) -> Vec<(String, &'static str,
 }
 
 #[test]
-fn every_command_is_allowed_or_refused_as_declared() {
+fn every_redis_command_enforces_its_declared_permissions() {
     with_auth_port(1, async |port| {
         let mut table = Vec::new();
         for (name, args, permission) in COMMANDS.permissions().flat_map(command_variants) {

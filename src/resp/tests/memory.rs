@@ -18,7 +18,7 @@ fn large_transaction() -> String {
 }
 
 #[test]
-fn idle_transactions_beyond_the_budget_are_discarded() {
+fn idle_multi_transactions_beyond_the_memory_budget_are_discarded() {
     with_small_port(async |port| {
         let (transaction, mut clients) = (large_transaction(), Vec::new());
         for _ in 0..40 {

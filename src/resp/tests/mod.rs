@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use steadfast_raft::node::api::BootstrapRequest;
-use steadfast_raft::node::{NodeConfig, NodeIo, NodeSettings};
+use steadfast_raft::node::{NodeConfig, NodeIo, NodeTuning};
 use steadfast_raft::service::Node;
 use steadfast_raft::snapshot::plain::PlainSnapshotStore;
 use steadfast_raft::sys::clock::SimClock;
@@ -100,7 +100,7 @@ async fn start_node(token: ClusterToken) -> Node {
         seeds: Vec::new(),
         zone: None,
         token,
-        settings: NodeSettings::default(),
+        settings: NodeTuning::default(),
     };
     Node::start(config, seams).await.expect("it starts")
 }

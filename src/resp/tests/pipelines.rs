@@ -105,7 +105,7 @@ fn random_pipelines_equal_their_commands_one_by_one() {
 }
 
 #[test]
-fn reads_between_writes_share_their_round() {
+fn pipelined_reads_and_writes_of_one_key_run_as_one_batch() {
     with_port(1, async |port| {
         let mut client = RespTestClient::connect(&port);
         let expected: String = (1..=300).map(|n| format!(":{n}\r\n${}\r\n{n}\r\n", n.to_string().len())).collect();

@@ -87,7 +87,7 @@ fn blocking_xread_waits_for_new_entries() {
 }
 
 #[test]
-fn a_reader_waits_for_all_streams_though_one_is_large() {
+fn blocking_xread_wakes_on_any_stream_though_another_is_large() {
     with_port(1, async |port| {
         let mut client = RespTestClient::connect(&port);
         let add = "EVAL \"return redis.call('xadd', 'large', '1-0', 'f', ('v'):rep(200000))\" 0";

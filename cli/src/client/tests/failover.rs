@@ -41,7 +41,7 @@ async fn client_fails_over_from_frozen_or_unreachable_nodes() {
 }
 
 #[tokio::test]
-async fn write_accepted_by_no_node_is_not_applied() {
+async fn client_reports_not_applied_if_no_node_accepts_a_write() {
     let (still, _listener) = frozen_node().await;
     let endpoints = [still, closed_endpoint().await];
     let client = Client::new(&endpoints, Some(Duration::from_millis(1))).expect("good endpoints");
@@ -79,7 +79,7 @@ async fn write_is_not_resent_when_its_node_stops_responding() {
 }
 
 #[tokio::test]
-async fn writes_prefer_a_ready_node() {
+async fn client_sends_writes_to_a_ready_node_first() {
     let unready = problem_response("503 Service Unavailable", "not-ready", "not_applied");
     let unready = unready.replace("\r\n\r\n", "\r\nconnection: close\r\n\r\n");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");

@@ -93,7 +93,7 @@ fn responding_nodes(response: &ManyAnswer) -> String {
 }
 
 #[tokio::test]
-async fn batch_is_split_by_leader_and_answered_in_order() {
+async fn client_batch_is_split_by_leader_and_answered_in_order() {
     let (nodes, client, _) = spawn_two_shard_leaders(echo_responder(1), echo_responder(2)).await;
     let many = client.mget(&byte_keys(&[HIGH, LOW, LOW, HIGH]), Consistency::Linearizable).await;
     assert_eq!(responding_nodes(&many.expect("both answer")), "2112");
@@ -123,7 +123,7 @@ async fn sub_batch_for_a_dead_leader_goes_through_another_node() {
 }
 
 #[tokio::test]
-async fn batch_reports_only_lost_writes_as_unknown() {
+async fn client_batch_marks_only_unanswered_writes_as_unknown() {
     let (nodes, client, _) = spawn_two_shard_leaders(echo_responder(1), fixed_responder(SILENCE)).await;
     let ops = vec![put_op(HIGH), get_op(HIGH), get_op(LOW)];
     let many = client.batch(ops).await.expect("one part is answered");
@@ -197,7 +197,7 @@ fn large_batches_are_split_by_the_body_size_limit() {
 }
 
 #[tokio::test]
-async fn batch_stops_after_a_failed_request() {
+async fn client_sends_no_more_sub_batches_after_one_fails() {
     let answered = AtomicUsize::new(0);
     let once = echo_responder(1);
     let (nodes, client, _) = spawn_two_shard_leaders(
@@ -217,7 +217,7 @@ async fn batch_stops_after_a_failed_request() {
 }
 
 #[tokio::test]
-async fn values_that_did_not_fit_are_requested_again() {
+async fn client_asks_again_for_values_omitted_from_a_full_response() {
     // Each answer has room for two.
     let script: BatchResponder = Box::new(|body| {
         let items = body["keys64"].as_array().expect("keys");
@@ -237,7 +237,7 @@ async fn values_that_did_not_fit_are_requested_again() {
 }
 
 #[tokio::test]
-async fn stale_routing_table_is_refreshed() {
+async fn client_batch_refreshes_a_stale_routing_table() {
     let (_nodes, client, tables) = spawn_two_shard_leaders(echo_responder(1), echo_responder(2)).await;
     let ask = async || client.mget(&byte_keys(&[LOW]), Consistency::Linearizable).await.expect("an answer");
     ask().await;
@@ -251,7 +251,7 @@ async fn stale_routing_table_is_refreshed() {
 }
 
 #[tokio::test]
-async fn list_request_goes_to_any_reachable_node() {
+async fn client_lists_keys_through_any_reachable_node() {
     let empty = String::leak(json_response(r#"{"items":[],"shards":[]}"#).to_owned());
     let (nodes, client, _) = spawn_two_shard_leaders(echo_responder(1), fixed_responder(empty)).await;
     client.mget(&byte_keys(&[LOW]), Consistency::Linearizable).await.expect("it learns of the other node");

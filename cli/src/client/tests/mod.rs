@@ -122,7 +122,7 @@ fn problem_response(status: &str, code: &str, outcome: &str) -> &'static str {
 }
 
 #[test]
-fn documented_program_matches_the_compiled_example() {
+fn client_program_in_the_docs_matches_the_compiled_example() {
     let example = include_str!("../../../examples/put_get.rs");
     let (_, program) = example.split_once("it did\")]\n\n").expect("lints are set first");
     let document = include_str!("../../../../docs/rust-client.md");
@@ -160,7 +160,7 @@ async fn client_skips_nodes_without_a_cluster_unless_all_lack_one() {
 }
 
 #[tokio::test]
-async fn a_write_that_was_sent_is_never_sent_again() {
+async fn client_never_resends_a_write_that_was_sent() {
     let (silent, other) = (spawn_mock_node(SILENCE).await, spawn_mock_node(STORED).await);
     let client = test_client(&[&silent.endpoint, &other.endpoint]);
     let error = put_test_key(&client).await;
@@ -181,7 +181,7 @@ fn redirect_response(endpoint: &str) -> &'static str {
 }
 
 #[tokio::test]
-async fn a_redirect_is_followed_with_method_and_body() {
+async fn client_follows_a_redirect_with_the_same_method_and_body() {
     let leader = spawn_mock_node(STORED).await;
     let follower = spawn_mock_node(redirect_response(&leader.endpoint)).await;
     let other = spawn_mock_node(STORED).await;
@@ -210,7 +210,7 @@ async fn redirect_to_an_unreachable_node_is_not_applied() {
 }
 
 #[tokio::test]
-async fn no_reachable_node_means_not_applied() {
+async fn client_reports_not_applied_when_no_node_is_reachable() {
     let (one, two) = (closed_endpoint().await, closed_endpoint().await);
     let error = test_client(&[&one, &two]).delete(b"k", &Condition::Always).await;
     let error = error.expect_err("nobody listens");
@@ -220,7 +220,7 @@ async fn no_reachable_node_means_not_applied() {
 }
 
 #[tokio::test]
-async fn problem_responses_keep_their_outcome() {
+async fn client_errors_keep_the_outcome_of_the_problem_response() {
     let unknown = spawn_mock_node(problem_response("504 Gateway Timeout", "outcome-unknown", "unknown")).await;
     let error = put_test_key(&test_client(&[&unknown.endpoint])).await.expect_err("a problem");
     assert_eq!((error.outcome(), error.exit()), (Outcome::Unknown, Exit::OutcomeUnknown));
@@ -231,14 +231,14 @@ async fn problem_responses_keep_their_outcome() {
 }
 
 #[tokio::test]
-async fn missing_key_is_not_an_error() {
+async fn client_does_not_treat_a_missing_key_as_an_error() {
     let missing = spawn_mock_node(problem_response("404 Not Found", "key-not-found", "not_applied")).await;
     let read = test_client(&[&missing.endpoint]).get(b"k", Consistency::Linearizable).await.expect("an answer");
     assert_eq!(read.found, None);
 }
 
 #[tokio::test]
-async fn responses_of_other_servers_are_rejected() {
+async fn client_rejects_responses_from_foreign_http_servers() {
     let other = spawn_mock_node("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nhi").await;
     let client = test_client(&[&other.endpoint]);
     let error = put_test_key(&client).await;
@@ -298,7 +298,7 @@ fn json_response(body: &str) -> &'static str {
 }
 
 #[tokio::test]
-async fn transfer_names_shard_in_path_and_node_in_body() {
+async fn client_leader_transfer_puts_shard_in_path_and_node_in_body() {
     let node = spawn_mock_node(json_response(r#"{"shard":3,"leader":2}"#)).await;
     let response = test_client(&[&node.endpoint]).transfer_leader(3, 2).await.expect("an answer");
     assert_eq!((response.shard, response.leader), (3, 2));
@@ -318,7 +318,7 @@ async fn snapshot_request_names_the_shard_in_the_path() {
 }
 
 #[tokio::test]
-async fn shard_errors_have_their_exit_codes() {
+async fn leader_transfer_errors_map_to_their_cli_exit_codes() {
     for (status, code, exit) in [
         ("404 Not Found", "no-such-shard", Exit::NotFound),
         ("404 Not Found", "no-such-node", Exit::NotFound),
@@ -336,7 +336,7 @@ async fn shard_errors_have_their_exit_codes() {
 
 /// Every non-deprecated call is in `examples/every_call.rs`, which a test runs against a cluster.
 #[test]
-fn every_call_has_an_example() {
+fn every_public_client_method_appears_in_the_example() {
     let example = include_str!("../../../examples/every_call.rs");
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/client");
     let mut calls = 0;
@@ -360,7 +360,7 @@ fn every_call_has_an_example() {
 }
 
 #[tokio::test]
-async fn ttl_is_sent_as_a_duration() {
+async fn client_sends_a_ttl_as_a_duration_string() {
     let node = spawn_mock_node(STORED).await;
     let client = test_client(&[&node.endpoint]);
     for (ttl, asked) in [(60_000_000, "1m"), (1_500_000, "1500ms"), (1, "1ms")] {
@@ -372,7 +372,7 @@ async fn ttl_is_sent_as_a_duration() {
 }
 
 #[test]
-fn all_errors_convert_and_give_advice() {
+fn all_client_errors_convert_and_give_advice() {
     fn provoke_error(how: u32) -> Result<(), Error> {
         match how {
             0 => drop(Client::new(&["x".to_owned()], None)?),

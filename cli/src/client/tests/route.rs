@@ -66,7 +66,7 @@ fn request_count(node: &MockHttpNode) -> usize {
 }
 
 #[tokio::test]
-async fn a_request_goes_straight_to_the_leader() {
+async fn routing_client_sends_requests_straight_to_the_leader() {
     let pair = spawn_node_pair(2, fixed_responder(SILENCE), fixed_responder(STORED)).await;
     for _ in 0..3 {
         put_test_key(&pair.client).await.expect("the leader stores it");
@@ -86,7 +86,7 @@ async fn router_learns_the_leader_from_a_response() {
 }
 
 #[tokio::test]
-async fn requests_survive_a_dead_or_stopping_leader() {
+async fn routing_client_requests_survive_a_dead_or_stopping_leader() {
     let stopping = problem_response("503 Service Unavailable", "stopping", "not_applied");
     let stops = spawn_node_pair(2, fixed_responder(STORED), fixed_responder(stopping)).await;
     put_test_key(&stops.client).await.expect("the other node forwards it");
@@ -113,12 +113,12 @@ async fn client_repeats_reads_but_no_write_that_may_be_applied() {
 }
 
 #[tokio::test]
-async fn table_is_refreshed_when_the_map_changes() {
+async fn client_refreshes_its_routing_table_when_the_map_changes() {
     assert_refresh_after_header("steadfast-map-epoch: 2").await;
 }
 
 #[tokio::test]
-async fn table_is_refreshed_when_it_lacks_the_leader() {
+async fn client_refreshes_its_routing_table_when_it_lacks_the_leader() {
     assert_refresh_after_header("steadfast-leader: 3").await;
 }
 
@@ -143,7 +143,7 @@ async fn assert_refresh_after_header(header: &str) {
 }
 
 #[tokio::test]
-async fn without_a_table_requests_are_forwarded() {
+async fn client_without_a_routing_table_lets_the_node_forward() {
     let other = spawn_mock_node(STORED).await;
     put_test_key(&test_client(&[&closed_endpoint().await, &other.endpoint]).routed()).await.expect("it is stored");
     assert!(other.last_request().starts_with("PUT "), "{}", other.last_request());

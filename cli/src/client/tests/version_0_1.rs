@@ -49,7 +49,7 @@ fn outcome_of_error(error: &ClientError) -> Outcome {
 }
 
 #[tokio::test]
-async fn program_for_0_1_compiles_and_sends_the_same_requests() {
+async fn client_code_for_0_1_compiles_and_sends_the_same_requests() {
     let endpoints = ["http://127.0.0.1:1".to_owned()];
     let client = Client::new(&endpoints, None).expect("a good endpoint").routed();
     let error = make_0_1_calls(&client, Some(1)).await.expect_err("nobody listens there");

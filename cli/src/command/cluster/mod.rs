@@ -12,7 +12,7 @@ use crate::api::cluster::{InitRequest, POLICIES, REPLICAS_DEFAULT, SHARDS_DEFAUL
 use crate::api::membership::State;
 use crate::client::Client;
 use crate::output::CliOutput;
-use crate::output::membership::MembershipOutput;
+use crate::output::membership::MembershipCliOutput;
 use crate::output::report::ClusterHealthVerdict;
 
 pub mod survey;
@@ -153,18 +153,18 @@ async fn show_membership_history(
         {
             let operation = wait_for_operation(client, operations.swap_remove(at), quiet).await;
             if operation.state == State::Running {
-                return Ok(CliOutput::Membership(MembershipOutput::Started { operation, waited: true }));
+                return Ok(CliOutput::Membership(MembershipCliOutput::Started { operation, waited: true }));
             }
             operations = client.operations().await?;
         }
-        return Ok(CliOutput::Membership(MembershipOutput::History(operations)));
+        return Ok(CliOutput::Membership(MembershipCliOutput::History(operations)));
     };
     let operation = client.operation(id).await?;
     Ok(CliOutput::Membership(if wait {
         let operation = wait_for_operation(client, operation, quiet).await;
-        MembershipOutput::Started { operation, waited: true }
+        MembershipCliOutput::Started { operation, waited: true }
     } else {
-        MembershipOutput::History(vec![operation])
+        MembershipCliOutput::History(vec![operation])
     }))
 }
 

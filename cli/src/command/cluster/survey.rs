@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::api::cluster::{ClusterView, ShardsView};
 use crate::client::{Client, ClientError};
 use crate::exit::Exit;
-use crate::output::report::{ClusterReport, EndpointReport};
+use crate::output::report::{ClusterReport, EndpointStatusResult};
 
 /// Maximum nodes to ask. A cluster has no more.
 const NODES_MAX: usize = 100;
@@ -19,14 +19,14 @@ const FAILURE_DETECTION_TIME: Duration = Duration::from_millis(200);
 
 /// How long a survey waits for endpoints, where that is less than the client's timeout.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SurveyTimeouts {
+pub(super) struct StatusPollTimeouts {
     /// For the first response.
     pub(super) first: Duration,
     /// For the others, once a node has responded: it can speak for them.
     pub(super) others: Duration,
 }
 
-type ViewsByEndpoint = BTreeMap<String, Result<ClusterView, ClientError>>;
+type ClusterStatusByEndpoint = BTreeMap<String, Result<ClusterView, ClientError>>;
 
 /// Asks every endpoint of `client`, and every node that those name.
 ///
@@ -41,14 +41,14 @@ pub(crate) async fn survey_cluster(client: &Client) -> Result<ClusterReport, Cli
 /// Like [`survey_cluster`], but gives up on endpoints that exceed the timeouts.
 pub(super) async fn survey_with_timeouts(
     client: &Client,
-    timeout: Option<SurveyTimeouts>,
+    timeout: Option<StatusPollTimeouts>,
 ) -> Result<ClusterReport, ClientError> {
-    let mut known = ViewsByEndpoint::new();
+    let mut known = ClusterStatusByEndpoint::new();
     let mut next: BTreeSet<String> = client.endpoints().iter().cloned().collect();
     // Once for the endpoints given, once for those that they name.
     for _ in 0..2 {
         let has_view = known.values().any(Result::is_ok);
-        let timeout = timeout.map(|it| if has_view { SurveyTimeouts { first: it.others, ..it } } else { it });
+        let timeout = timeout.map(|it| if has_view { StatusPollTimeouts { first: it.others, ..it } } else { it });
         known.extend(fetch_cluster_views(client, &next, timeout).await);
         next = advertised_endpoints(&known).filter(|endpoint| !known.contains_key(endpoint)).collect();
     }
@@ -72,14 +72,14 @@ pub(super) async fn survey_with_timeouts(
     Ok(ClusterReport::with_peer_reports(to_endpoint_reports(known), &heard))
 }
 
-fn has_unresponsive_node(known: &ViewsByEndpoint) -> bool {
+fn has_unresponsive_node(known: &ClusterStatusByEndpoint) -> bool {
     let views: Vec<_> = known.values().flatten().collect();
     let answered = |id: u32| views.iter().any(|view| view.node == Some(id));
     views.iter().flat_map(|view| &view.nodes).any(|node| !answered(node.id))
 }
 
-fn to_endpoint_reports(known: ViewsByEndpoint) -> Vec<EndpointReport> {
-    let witness = |(endpoint, view): (String, Result<_, _>)| EndpointReport {
+fn to_endpoint_reports(known: ClusterStatusByEndpoint) -> Vec<EndpointStatusResult> {
+    let witness = |(endpoint, view): (String, Result<_, _>)| EndpointStatusResult {
         endpoint,
         view: view.map_err(|error| failure_reason(&error)),
     };
@@ -87,15 +87,15 @@ fn to_endpoint_reports(known: ViewsByEndpoint) -> Vec<EndpointReport> {
 }
 
 /// Queries the endpoints concurrently. The reports are in the order of the endpoints.
-pub async fn fetch_endpoint_reports(client: &Client, endpoints: &BTreeSet<String>) -> Vec<EndpointReport> {
+pub async fn fetch_endpoint_reports(client: &Client, endpoints: &BTreeSet<String>) -> Vec<EndpointStatusResult> {
     to_endpoint_reports(fetch_cluster_views(client, endpoints, None).await)
 }
 
 async fn fetch_cluster_views(
     client: &Client,
     endpoints: &BTreeSet<String>,
-    timeout: Option<SurveyTimeouts>,
-) -> ViewsByEndpoint {
+    timeout: Option<StatusPollTimeouts>,
+) -> ClusterStatusByEndpoint {
     let mut calls = JoinSet::new();
     for endpoint in endpoints.iter().take(NODES_MAX).cloned() {
         let client = client.clone();
@@ -108,7 +108,7 @@ async fn fetch_cluster_views(
         let (endpoint, why) = (endpoint.clone(), "no response in time".to_owned());
         (endpoint.clone(), Err(ClientError::NoAnswer { endpoint, why, mutates: false }))
     };
-    let mut views: ViewsByEndpoint = endpoints.iter().take(NODES_MAX).map(late).collect();
+    let mut views: ClusterStatusByEndpoint = endpoints.iter().take(NODES_MAX).map(late).collect();
     let mut deadline = timeout.map(|it| Instant::now() + it.first);
     while let Some(Some(done)) = with_optional_deadline(deadline, calls.join_next()).await {
         let (endpoint, view) = done.expect("a request does not panic");
@@ -136,6 +136,6 @@ fn failure_reason(error: &ClientError) -> String {
     }
 }
 
-fn advertised_endpoints(known: &ViewsByEndpoint) -> impl Iterator<Item = String> {
+fn advertised_endpoints(known: &ClusterStatusByEndpoint) -> impl Iterator<Item = String> {
     known.values().flatten().flat_map(|view| &view.nodes).filter_map(|node| node.http.clone())
 }

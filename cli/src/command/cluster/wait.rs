@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::survey::{SurveyTimeouts, survey_with_timeouts};
+use super::survey::{StatusPollTimeouts, survey_with_timeouts};
 use crate::client::{Client, ClientError};
 use crate::command::args::parse_wait_duration;
 use crate::output::CliOutput;
-use crate::output::report::{ClusterReport, EndpointReport, WaitGoal};
+use crate::output::report::{ClusterReport, ClusterWaitGoal, EndpointStatusResult};
 
 pub(super) const HELP: &str = "\
 Waits until the cluster is healthy, or every shard has a leader.
@@ -34,7 +34,7 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
 pub struct ClusterWaitCliArgs {
     /// Condition to wait for
     #[arg(long = "for", value_name = "GOAL", default_value = "healthy")]
-    goal: WaitGoal,
+    goal: ClusterWaitGoal,
 
     /// How long to wait, such as 30s or 10m
     // It takes the place of the client's option of this name, which bounds one request.
@@ -49,7 +49,7 @@ impl ClusterWaitCliArgs {
         let mut report = empty_report(client);
         // The client's timeout is that of the whole wait, which one silent address would use up.
         let others = STRAGGLER_TIMEOUT.min(self.timeout / 5);
-        let timeout = Some(SurveyTimeouts { first: RESPONSE_TIMEOUT, others });
+        let timeout = Some(StatusPollTimeouts { first: RESPONSE_TIMEOUT, others });
         loop {
             let Ok(seen) = timeout_at(deadline, survey_with_timeouts(client, timeout)).await else {
                 break;
@@ -65,7 +65,9 @@ impl ClusterWaitCliArgs {
 }
 
 fn empty_report(client: &Client) -> ClusterReport {
-    let silent =
-        |endpoint: &String| EndpointReport { endpoint: endpoint.clone(), view: Err("no response in time".to_owned()) };
+    let silent = |endpoint: &String| EndpointStatusResult {
+        endpoint: endpoint.clone(),
+        view: Err("no response in time".to_owned()),
+    };
     ClusterReport::from_endpoint_reports(client.endpoints().iter().map(silent).collect())
 }

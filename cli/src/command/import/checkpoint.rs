@@ -26,12 +26,12 @@ pub(super) struct ImportCheckpoint {
 }
 
 /// Stores the checkpoint, if the source is resumable.
-pub(super) struct CheckpointFile {
+pub(super) struct ImportCheckpointFile {
     path: Option<PathBuf>,
     current: ImportCheckpoint,
 }
 
-impl CheckpointFile {
+impl ImportCheckpointFile {
     /// For a source that can be read only once.
     pub(super) fn disabled() -> Self {
         Self { path: None, current: ImportCheckpoint::default() }
@@ -132,7 +132,7 @@ mod tests {
             place: None,
         };
         let begin = |now: ImportCheckpoint, resume| {
-            let kept = CheckpointFile::new(&path, now).starting_point("f", resume);
+            let kept = ImportCheckpointFile::new(&path, now).starting_point("f", resume);
             kept.map(|kept| kept.lines).map_err(|error| error.to_string())
         };
         assert_eq!(begin(of("a", 0, 10), false), Ok(0));

@@ -35,7 +35,7 @@ enum JsonArrayState {
 /// An object, as exports, lists and people write it.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-struct JsonKeyRecord {
+struct JsonImportRecord {
     key: Option<JsonScalarText>,
     key64: Option<String>,
     value: Option<JsonScalarText>,
@@ -102,7 +102,7 @@ impl<R: BufRead> JsonObjectReader<R> {
             let rest = &self.buffer[self.offset..];
             let line = self.line;
             if !rest.is_empty() {
-                let mut objects = serde_json::Deserializer::from_slice(rest).into_iter::<JsonKeyRecord>();
+                let mut objects = serde_json::Deserializer::from_slice(rest).into_iter::<JsonImportRecord>();
                 match objects.next() {
                     Some(Ok(object)) => {
                         let end = self.offset + objects.byte_offset();
@@ -165,7 +165,7 @@ impl<R: BufRead> JsonObjectReader<R> {
     }
 }
 
-impl JsonKeyRecord {
+impl JsonImportRecord {
     /// Returns `None` for an object that is not a key.
     fn into_export_line(self) -> Result<Option<Line>, String> {
         let Self { key, key64, value, value64, ttl, ttl_ms, expires_at_ms, .. } = self;

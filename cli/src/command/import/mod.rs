@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
 
-use self::checkpoint::{CheckpointFile, ImportCheckpoint};
+use self::checkpoint::{ImportCheckpoint, ImportCheckpointFile};
 use self::error::unusable_source_error;
 use self::redis::server::RedisServerScanner;
 use self::source::{GZIP_MAGIC, ImportSource, decompress_if_gzip};
@@ -113,7 +113,7 @@ impl ImportCliArgs {
         print_detected_format(&source, quiet);
         let now =
             ImportCheckpoint { file_bytes, cluster: target_cluster_id(client).await?, ..ImportCheckpoint::default() };
-        let keeper = CheckpointFile::new(&path, now);
+        let keeper = ImportCheckpointFile::new(&path, now);
         let before = keeper.starting_point(&path.display().to_string(), self.resume)?.lines;
         let mut skipped = Vec::new();
         while source.lines_read < before && source.append_next_line(&mut skipped)? {
@@ -132,7 +132,7 @@ impl ImportCliArgs {
             place: Some(server.start_position()),
             ..ImportCheckpoint::default()
         };
-        let keeper = CheckpointFile::new(Path::new(&name), now);
+        let keeper = ImportCheckpointFile::new(Path::new(&name), now);
         let ImportCheckpoint { lines, place, .. } = keeper.starting_point(&server.name, self.resume)?;
         keeper.check_writable()?;
         let bar = progress_bar(SERVER_BAR_TEMPLATE, quiet);
@@ -158,7 +158,7 @@ impl ImportCliArgs {
         }
         let mut source = ImportSource::new(bytes, name)?;
         print_detected_format(&source, quiet);
-        self.send_remaining_lines(client, &mut source, &ProgressBar::hidden(), &CheckpointFile::disabled()).await
+        self.send_remaining_lines(client, &mut source, &ProgressBar::hidden(), &ImportCheckpointFile::disabled()).await
     }
 
     /// Opens a file that can be imported whole, and returns how long it is.
@@ -198,7 +198,7 @@ impl ImportCliArgs {
         client: &Client,
         source: &mut ImportSource,
         bar: &ProgressBar,
-        keeper: &CheckpointFile,
+        keeper: &ImportCheckpointFile,
     ) -> Result<CliOutput, CliError> {
         let evicted_before = evictions::import_eviction_warning(client).await;
         let mut all = ImportAnswer { lines: source.lines_read, ..ImportAnswer::default() };
@@ -273,7 +273,7 @@ fn import_stopped_error(
     error: ClientError,
     lines: u64,
     source: &mut ImportSource,
-    keeper: &CheckpointFile,
+    keeper: &ImportCheckpointFile,
 ) -> CliError {
     let lines = error.import_lines().unwrap_or(lines).max(lines);
     // Where nothing is imported there is nothing to resume.

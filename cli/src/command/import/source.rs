@@ -30,7 +30,7 @@ use crate::api::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::command::error::CliError;
 use crate::command::export::{is_continuation_line, is_first_line_of_key};
 use crate::command::text;
-use crate::output::skipped::SkippedKeys;
+use crate::output::skipped::SkippedImportKeys;
 
 const FORMAT_DETECTION_BYTES: u64 = 64 << 10;
 pub(super) const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
@@ -38,7 +38,7 @@ pub(super) const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 /// A source of numbered lines.
 pub(super) struct ImportSource {
     pub(super) name: String,
-    input: ImportInput,
+    input: ImportFormatReader,
     /// The next key, until the lines before it are read.
     pending_key: Option<(u64, Line)>,
     /// The lines of a Redis key that are still to come.
@@ -54,7 +54,7 @@ pub(super) struct ImportSource {
 
 type BoxedTextReader = Box<dyn BufRead>;
 
-enum ImportInput {
+enum ImportFormatReader {
     Export(BoxedTextReader),
     Json(JsonObjectReader<BoxedTextReader>),
     Csv(CsvKeyReader<BoxedTextReader>),
@@ -70,7 +70,7 @@ impl ImportSource {
             decompress_if_gzip(bytes).and_then(|it| peek_head(it, SIGNATURE_BYTES)).map_err(unreadable)?;
         if is_rdb(&head) {
             let dump = RdbImportSource::new(bytes).map_err(unreadable)?;
-            return Ok(Self::from_input(name, ImportInput::Rdb(Box::new(dump)), 0));
+            return Ok(Self::from_input(name, ImportFormatReader::Rdb(Box::new(dump)), 0));
         }
         let mut text = text::utf8_reader(bytes).map_err(unreadable)?;
         let mut head = Vec::new();
@@ -81,12 +81,12 @@ impl ImportSource {
             return Err(unusable_source_error(name, what, advice));
         }
         let form = if looks_like_export(&head) {
-            ImportInput::Export(text)
+            ImportFormatReader::Export(text)
         } else if looks_like_json(&head) {
-            ImportInput::Json(JsonObjectReader::new(text))
+            ImportFormatReader::Json(JsonObjectReader::new(text))
         } else {
             let table = CsvKeyReader::new(text, &head, is_whole);
-            ImportInput::Csv(table.map_err(|misread| misread.into_command_error(name))?)
+            ImportFormatReader::Csv(table.map_err(|misread| misread.into_command_error(name))?)
         };
         Ok(Self::from_input(name, form, 0))
     }
@@ -94,10 +94,10 @@ impl ImportSource {
     /// Reads a live server, numbering its lines after `lines`.
     pub(super) fn from_redis_server(server: RedisServerScanner, lines: u64) -> Self {
         let name = server.name.clone();
-        Self::from_input(&name, ImportInput::Server(Box::new(server)), lines)
+        Self::from_input(&name, ImportFormatReader::Server(Box::new(server)), lines)
     }
 
-    fn from_input(name: &str, input: ImportInput, lines_read: u64) -> Self {
+    fn from_input(name: &str, input: ImportFormatReader, lines_read: u64) -> Self {
         let name = name.to_owned();
         Self {
             name,
@@ -114,17 +114,17 @@ impl ImportSource {
 
     /// Whether it is an export, which has an end marker.
     pub(super) fn is_export(&self) -> bool {
-        matches!(self.input, ImportInput::Export(_))
+        matches!(self.input, ImportFormatReader::Export(_))
     }
 
     /// Describes the detected format, unless the source declares it.
     pub(super) fn format_description(&self) -> Option<&'static str> {
-        if let ImportInput::Csv(table) = &self.input
+        if let ImportFormatReader::Csv(table) = &self.input
             && !table.has_header()
         {
             return Some("has no header: the first column is read as keys, the second as values");
         }
-        if let ImportInput::Server(server) = &self.input
+        if let ImportFormatReader::Server(server) = &self.input
             && server.is_cluster_node
         {
             return Some("is a cluster node and has only some of the keys: import from each master");
@@ -139,22 +139,24 @@ impl ImportSource {
         self.spans.retain(|span| lines < span.end);
         let lines = self.spans.first().map_or(lines, |span| lines.min(span.start));
         let place =
-            if let ImportInput::Server(server) = &mut self.input { server.resume_position(lines) } else { None };
+            if let ImportFormatReader::Server(server) = &mut self.input { server.resume_position(lines) } else { None };
         place.map_or((lines, None), |(lines, place)| (lines, Some(place)))
     }
 
-    pub(super) fn skipped_keys(&self) -> SkippedKeys {
+    pub(super) fn skipped_keys(&self) -> SkippedImportKeys {
         match &self.input {
-            ImportInput::Rdb(dump) => dump.skipped.clone(),
-            ImportInput::Server(server) => server.skipped_keys().clone(),
-            ImportInput::Export(_) | ImportInput::Json(_) | ImportInput::Csv(_) => SkippedKeys::default(),
+            ImportFormatReader::Rdb(dump) => dump.skipped.clone(),
+            ImportFormatReader::Server(server) => server.skipped_keys().clone(),
+            ImportFormatReader::Export(_) | ImportFormatReader::Json(_) | ImportFormatReader::Csv(_) => {
+                SkippedImportKeys::default()
+            }
         }
     }
 
     /// Appends the next line to `part`. Returns whether there was one.
     pub(super) fn append_next_line(&mut self, part: &mut Vec<u8>) -> Result<bool, CliError> {
         let next = match &mut self.input {
-            ImportInput::Export(text) => {
+            ImportFormatReader::Export(text) => {
                 let begin = part.len();
                 let mut read = append_text_line(text, part).map_err(|why| {
                     ImportParseError::new(self.lines_read + 1, &why, "check the file").into_command_error(&self.name)
@@ -174,16 +176,16 @@ impl ImportSource {
                 return Ok(read);
             }
             _ if self.pending_key.is_some() => Ok(self.pending_key.take()),
-            ImportInput::Json(objects) => objects.next_key(),
-            ImportInput::Csv(table) => table.next_key(),
-            ImportInput::Rdb(_) | ImportInput::Server(_) if !self.rest.is_empty() => {
+            ImportFormatReader::Json(objects) => objects.next_key(),
+            ImportFormatReader::Csv(table) => table.next_key(),
+            ImportFormatReader::Rdb(_) | ImportFormatReader::Server(_) if !self.rest.is_empty() => {
                 return Ok(self.append_continuation_line(part));
             }
-            ImportInput::Rdb(dump) => {
+            ImportFormatReader::Rdb(dump) => {
                 let lines = dump.next_key_lines();
                 return Ok(self.begin_key(lines, part));
             }
-            ImportInput::Server(server) => {
+            ImportFormatReader::Server(server) => {
                 let lines = server.next_key_lines(self.lines_read)?;
                 return Ok(self.begin_key(lines, part));
             }
@@ -243,7 +245,7 @@ impl ImportSource {
     }
 
     pub(super) fn truncation_reason(&self) -> Option<String> {
-        if let ImportInput::Rdb(dump) = &self.input {
+        if let ImportFormatReader::Rdb(dump) = &self.input {
             return dump.error.clone();
         }
         match self.end {

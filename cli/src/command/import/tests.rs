@@ -15,7 +15,7 @@ fn converted_lines(bytes: &[u8]) -> Result<String, String> {
 }
 
 #[test]
-fn source_counts_lines_and_keys_and_detects_truncation() {
+fn import_source_counts_lines_and_keys_and_detects_truncation() {
     let manifest = "{\"export\":{\"format\":1}}\n";
     let cut = |text: &str| {
         assert_eq!(converted_lines(text.as_bytes()).as_deref(), Ok(text));
@@ -65,7 +65,7 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
 const AB: &str = "{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\",\"value\":\"x,\\ny\"}\n";
 
 #[test]
-fn json_objects_are_read_in_any_layout() {
+fn import_reads_json_objects_in_any_layout() {
     assert_converts_to(AB, AB);
     assert_converts_to(&AB.replace('\n', "\r\n"), AB);
     assert_converts_to(&AB.replace('\n', "\r"), AB);
@@ -134,7 +134,7 @@ fn csv_is_read_in_common_dialects() {
 }
 
 #[test]
-fn binary_files_are_detected() {
+fn import_detects_binary_input_files() {
     for (bytes, words) in [
         (&b""[..], "empty"),
         (b" \r\n", "empty"),
@@ -148,7 +148,7 @@ fn binary_files_are_detected() {
 }
 
 #[test]
-fn end_marker_is_found_after_a_long_line() {
+fn import_finds_the_export_end_marker_after_a_long_line() {
     let name = format!("steadfast-end-{}", std::process::id());
     let path = std::env::temp_dir().join(name);
     let long = "k".repeat(10_000);

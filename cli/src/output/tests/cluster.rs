@@ -4,7 +4,7 @@ use super::*;
 use crate::api::cluster::{
     ClusterView, NodeDetails, NodeState, NodeView, NodesView, Position, Role, ShardView, Unreachable,
 };
-use crate::output::report::EndpointReport;
+use crate::output::report::EndpointStatusResult;
 
 /// What node `node` of three says: shard s is led by node s mod 3 + 1.
 fn cluster_view(node: u32, shards: u32) -> ClusterView {
@@ -51,7 +51,7 @@ fn cluster_view(node: u32, shards: u32) -> ClusterView {
 
 /// What these nodes of three say together.
 fn cluster_report(nodes: &[u32], shards: u32) -> ClusterReport {
-    let witness = |node: u32| EndpointReport {
+    let witness = |node: u32| EndpointStatusResult {
         endpoint: format!("http://127.0.0.1:730{node}"),
         view: match nodes.contains(&node) {
             true => Ok(cluster_view(node, shards)),
@@ -97,7 +97,7 @@ fn topology_shows_known_state_and_its_age_without_majority() {
     lonely.shards[1].role = Role::Candidate;
     lonely.shards[2].role = Role::Halted;
     lonely.shards[3].role = Role::Learner;
-    let witness = EndpointReport { endpoint: "http://a:1".to_owned(), view: Ok(lonely) };
+    let witness = EndpointStatusResult { endpoint: "http://a:1".to_owned(), view: Ok(lonely) };
     assert_rendered(
         &CliOutput::Topology(ClusterReport::from_endpoint_reports(vec![witness])),
         80,
@@ -139,7 +139,7 @@ fn status_shows_notices_and_how_to_undo_them() {
     view.paused = true;
     view.nodes[1].state = NodeState::Draining;
     view.nodes[2].state = NodeState::Leaving;
-    let witness = EndpointReport { endpoint: "http://a:1".to_owned(), view: Ok(view) };
+    let witness = EndpointStatusResult { endpoint: "http://a:1".to_owned(), view: Ok(view) };
     let mut report = ClusterReport::from_endpoint_reports(vec![witness]);
     let head = |report: &ClusterReport, width| {
         let text = render_to_string(&CliOutput::Status(report.clone()), TerminalStyle { width: Some(width), ..PIPE });
@@ -199,7 +199,7 @@ fn node_table_shows_how_many_shards_each_leads() {
 }
 
 #[test]
-fn shard_shows_each_replicas_own_report() {
+fn cli_shard_view_shows_what_each_replica_reports_of_itself() {
     let shard = cluster_report(&[1, 2], 2).shards.swap_remove(1);
     let text = render_to_string(&CliOutput::Shard(shard), PIPE);
     assert!(text.starts_with("shard s1: led by n2, term 5.2, 2/3 voters up\n"), "{text}");
@@ -211,19 +211,19 @@ fn shard_shows_each_replicas_own_report() {
 }
 
 #[test]
-fn timed_out_wait_reports_what_is_missing() {
+fn cluster_wait_timeout_output_says_what_is_missing() {
     let waited = |goal, nodes: &[u32]| CliOutput::Waited {
         goal,
         waited: Duration::from_millis(2_345),
         report: cluster_report(nodes, 3),
     };
-    let met = waited(WaitGoal::Healthy, &[1, 2, 3]);
+    let met = waited(ClusterWaitGoal::Healthy, &[1, 2, 3]);
     assert_eq!((met.exit_code(), met.stderr_message().as_deref()), (Exit::Done, Some("waited 2300ms")));
-    let missed = waited(WaitGoal::Leader, &[1, 2]);
+    let missed = waited(ClusterWaitGoal::Leader, &[1, 2]);
     assert_eq!(missed.exit_code(), Exit::WaitDeadline);
     let talk = missed.stderr_message().expect("it says why");
     assert_eq!(talk, "error: timed out after 2300ms: shard s2 has no leader");
-    let talk = waited(WaitGoal::Healthy, &[1, 2]).stderr_message().expect("it says why");
+    let talk = waited(ClusterWaitGoal::Healthy, &[1, 2]).stderr_message().expect("it says why");
     let node = "node n3 is down: last seen 4 s ago";
     assert_eq!(talk, format!("error: timed out after 2300ms: shard s2 has no leader; {node}"));
     let json: Value = serde_json::from_slice(&render_to_bytes(&missed, OutputFormat::Json, PIPE)).expect("JSON");
@@ -234,8 +234,11 @@ fn timed_out_wait_reports_what_is_missing() {
 #[test]
 fn unreachable_cluster_has_its_own_exit_codes() {
     assert_eq!(CliOutput::Topology(cluster_report(&[], 0)).exit_code(), Exit::Unavailable);
-    let waited =
-        CliOutput::Waited { goal: WaitGoal::Leader, waited: Duration::from_secs(1), report: cluster_report(&[], 0) };
+    let waited = CliOutput::Waited {
+        goal: ClusterWaitGoal::Leader,
+        waited: Duration::from_secs(1),
+        report: cluster_report(&[], 0),
+    };
     assert_eq!(waited.exit_code(), Exit::WaitDeadline);
     assert!(waited.stderr_message().is_some_and(|talk| talk.contains("no endpoint responded")));
 }

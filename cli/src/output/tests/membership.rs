@@ -1,14 +1,14 @@
 use super::*;
 use crate::api::membership::{Already, Blocked, Kind, Operation, Plan, PlannedChange, State};
 use crate::client::membership::Change;
-use crate::output::membership::MembershipOutput;
+use crate::output::membership::MembershipCliOutput;
 
 fn render_table(output: &CliOutput) -> String {
     String::from_utf8(render_to_bytes(output, OutputFormat::Table, PIPE)).expect("text")
 }
 
 fn planned_output(plan: Plan) -> CliOutput {
-    CliOutput::Membership(MembershipOutput::Planned { change: Change::Remove { node: 4 }, plan })
+    CliOutput::Membership(MembershipCliOutput::Planned { change: Change::Remove { node: 4 }, plan })
 }
 
 fn empty_plan() -> Plan {
@@ -37,7 +37,7 @@ fn sample_operation(kind: Kind, state: State) -> Operation {
 }
 
 #[test]
-fn plan_shows_shard_moves_and_fault_tolerance() {
+fn membership_plan_output_shows_shard_moves_and_fault_tolerance() {
     let change = PlannedChange {
         shard: 3,
         from: vec![1, 2, 4],
@@ -62,7 +62,7 @@ warning: n2 is down
 }
 
 #[test]
-fn rejected_plan_shows_reason_and_alternative() {
+fn rejected_membership_plan_prints_reason_and_alternative() {
     let blocked = |shard, why: &str| Blocked { shard, why: why.to_owned() };
     let blocked = vec![
         blocked(0, "it needs 3 nodes, and 2 would be left"),
@@ -80,7 +80,7 @@ instead: steadfast node add PEER_HOST:PORT
 }
 
 #[test]
-fn operation_is_described_by_its_state() {
+fn cli_describes_a_membership_operation_by_its_state() {
     for (kind, state, waited, says, exit) in [
         (Kind::Add, State::Done, true, "n4 has joined (5 changes in 12.3s)\n", Exit::Done),
         (Kind::Add, State::Running, false, "n4 is joining\n", Exit::Done),
@@ -94,14 +94,14 @@ fn operation_is_described_by_its_state() {
         ),
     ] {
         let operation = sample_operation(kind, state);
-        let output = CliOutput::Membership(MembershipOutput::Started { operation, waited });
+        let output = CliOutput::Membership(MembershipCliOutput::Started { operation, waited });
         assert_eq!((render_table(&output).as_str(), output.exit_code()), (says, exit));
     }
 }
 
 #[test]
-fn interrupted_wait_shows_how_to_resume() {
-    let waited = |operation| CliOutput::Membership(MembershipOutput::Started { operation, waited: true });
+fn interrupted_membership_wait_prints_how_to_resume() {
+    let waited = |operation| CliOutput::Membership(MembershipCliOutput::Started { operation, waited: true });
     let left = waited(sample_operation(Kind::Add, State::Running)).stderr_message().expect("it says how");
     assert_eq!(left, "it continues in the background; `steadfast cluster history 41 --wait` waits for it");
     let waits_for = Some("placement is paused".to_owned());
@@ -114,7 +114,7 @@ fn drain_advises_a_stop_only_when_all_other_nodes_are_up() {
     let drained = |warnings: &[&str]| {
         let warnings = warnings.iter().map(ToString::to_string).collect();
         let operation = Operation { warnings, ..sample_operation(Kind::Drain, State::Done) };
-        CliOutput::Membership(MembershipOutput::Started { operation, waited: true }).stderr_message()
+        CliOutput::Membership(MembershipCliOutput::Started { operation, waited: true }).stderr_message()
     };
     let safe = "you can stop it now; `steadfast node undrain 4` returns it to service";
     assert_eq!(drained(&[]).as_deref(), Some(safe));
@@ -123,9 +123,9 @@ fn drain_advises_a_stop_only_when_all_other_nodes_are_up() {
 }
 
 #[test]
-fn change_already_in_effect_is_no_error() {
+fn cli_prints_a_membership_change_already_in_effect_as_success() {
     let already = Already { why: "n4 is already drained".to_owned(), operation: None };
-    let output = CliOutput::Membership(MembershipOutput::AlreadyDone(already.clone()));
+    let output = CliOutput::Membership(MembershipCliOutput::AlreadyDone(already.clone()));
     assert_eq!((render_table(&output).as_str(), output.exit_code()), ("n4 is already drained\n", Exit::Done));
     assert_eq!(output.stderr_message().as_deref(), Some("nothing was changed"));
     let planned = planned_output(Plan { already: Some(already), ..empty_plan() });
@@ -134,9 +134,9 @@ fn change_already_in_effect_is_no_error() {
 }
 
 #[test]
-fn history_has_one_line_per_operation() {
+fn membership_history_prints_one_line_per_operation() {
     let operations = vec![sample_operation(Kind::Add, State::Done), sample_operation(Kind::Drain, State::Running)];
-    let output = CliOutput::Membership(MembershipOutput::History(operations));
+    let output = CliOutput::Membership(MembershipCliOutput::History(operations));
     let text = render_table(&output);
     let lines: Vec<Vec<&str>> =
         text.lines().map(|line| line.split("  ").map(str::trim).filter(|it| !it.is_empty()).collect()).collect();
@@ -144,6 +144,6 @@ fn history_has_one_line_per_operation() {
     assert_eq!(lines[1], first);
     assert_eq!(lines[2].last(), Some(&"running, 2 left"));
     assert_eq!(render_to_bytes(&output, OutputFormat::Raw, PIPE), b"41 41");
-    let none = CliOutput::Membership(MembershipOutput::History(Vec::new()));
+    let none = CliOutput::Membership(MembershipCliOutput::History(Vec::new()));
     assert_eq!(render_table(&none), "this cluster has no operations yet\n");
 }

@@ -71,7 +71,7 @@ fn terminal_output_escapes_control_characters() {
 }
 
 #[test]
-fn raw_values_of_many_keys_are_their_bytes() {
+fn cli_raw_output_of_many_keys_is_their_value_bytes() {
     let item = |value: Option<&str>, value64: Option<&str>, status| {
         let (value, value64) = (value.map(str::to_owned), value64.map(str::to_owned));
         let found = value.is_some() || value64.is_some();
@@ -122,7 +122,7 @@ fn trailing_newline_is_added_only_on_a_terminal() {
 }
 
 #[test]
-fn json_keeps_bytes_and_large_numbers() {
+fn cli_json_output_keeps_bytes_and_large_numbers() {
     let json = |output: &CliOutput| -> Value {
         serde_json::from_slice(&render_to_bytes(output, OutputFormat::Json, PIPE)).expect("JSON")
     };
@@ -158,7 +158,7 @@ fn writes_print_the_new_version() {
 }
 
 #[test]
-fn meta_shows_the_response_metadata() {
+fn cli_get_with_meta_prints_etag_node_leader_and_term() {
     let text = String::from_utf8(render_to_bytes(&read_output(b"v", true), OutputFormat::Table, PIPE)).expect("text");
     for (name, value) in [("etag", "\"7\""), ("answered by", "n3"), ("leader", "n2"), ("term", "5.2")] {
         let line = text.lines().find(|line| line.trim_start().starts_with(name)).expect(name);

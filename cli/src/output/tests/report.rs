@@ -4,7 +4,7 @@ use crate::api::cluster::{
 };
 use crate::exit::Exit;
 use crate::output::CliOutput;
-use crate::output::report::{ClusterHealthVerdict, ClusterReport, EndpointReport};
+use crate::output::report::{ClusterHealthVerdict, ClusterReport, EndpointStatusResult};
 
 /// The view of `node` in a cluster of three, of which it hears those in `hears`.
 fn cluster_view(node: u32, role: Role, hears: &[u32]) -> ClusterView {
@@ -52,7 +52,7 @@ fn cluster_view(node: u32, role: Role, hears: &[u32]) -> ClusterView {
 }
 
 fn report_from_views(views: Vec<Result<ClusterView, &str>>) -> ClusterReport {
-    let witness = |(n, view): (usize, Result<ClusterView, &str>)| EndpointReport {
+    let witness = |(n, view): (usize, Result<ClusterView, &str>)| EndpointStatusResult {
         endpoint: format!("http://e{n}:7301"),
         view: view.map_err(str::to_owned),
     };
@@ -69,7 +69,7 @@ fn assert_verdict(report: &ClusterReport, verdict: ClusterHealthVerdict, headlin
 }
 
 #[test]
-fn three_nodes_and_a_leader_are_healthy() {
+fn status_verdict_is_healthy_with_three_nodes_and_a_leader() {
     let views = vec![
         Ok(cluster_view(1, Role::Leader, &[2, 3])),
         Ok(cluster_view(2, Role::Follower, &[1, 3])),
@@ -80,7 +80,7 @@ fn three_nodes_and_a_leader_are_healthy() {
 }
 
 #[test]
-fn leaders_view_alone_shows_the_cluster_healthy() {
+fn status_verdict_is_healthy_from_the_leaders_view_alone() {
     let views = vec![Ok(cluster_view(1, Role::Leader, &[2, 3])), Err("refused"), Err("refused")];
     let report = report_from_views(views);
     assert_eq!(report.silent.len(), 2);
@@ -112,8 +112,8 @@ fn status_uses_peer_reports_for_unresponsive_nodes() {
         follower.shards[0].leader = Some(3);
         follower.shards[0].term = "6.3".to_owned();
         vec![
-            EndpointReport { endpoint: "http://a:1".to_owned(), view: Ok(follower) },
-            EndpointReport { endpoint: "http://b:1".to_owned(), view: Err("no route".to_owned()) },
+            EndpointStatusResult { endpoint: "http://a:1".to_owned(), view: Ok(follower) },
+            EndpointStatusResult { endpoint: "http://b:1".to_owned(), view: Err("no route".to_owned()) },
         ]
     };
     // Shard 7 has no replica at the node that answers.
@@ -136,7 +136,7 @@ fn status_uses_peer_reports_for_unresponsive_nodes() {
 }
 
 #[test]
-fn a_dead_follower_degrades_the_cluster() {
+fn status_verdict_is_degraded_with_a_dead_follower() {
     let views = vec![
         Ok(cluster_view(1, Role::Leader, &[2])),
         Ok(cluster_view(2, Role::Follower, &[1])),
@@ -151,7 +151,7 @@ fn a_dead_follower_degrades_the_cluster() {
 
 /// Peers notice a failed connection in milliseconds, but its last heartbeat stays recent for seconds.
 #[test]
-fn voter_counts_as_down_after_a_failed_connection() {
+fn status_counts_a_voter_as_down_after_a_failed_connection() {
     let mut views = [cluster_view(1, Role::Leader, &[2, 3]), cluster_view(2, Role::Follower, &[1, 3])];
     let up = |views: &[ClusterView; 2]| {
         let [one, two] = views.clone();
@@ -167,7 +167,7 @@ fn voter_counts_as_down_after_a_failed_connection() {
 }
 
 #[test]
-fn node_that_has_not_joined_does_not_count_as_down() {
+fn status_does_not_count_an_unjoined_node_as_down() {
     let mut views = [1, 2].map(|node| cluster_view(node, Role::Follower, &[1, 2]));
     views[0] = cluster_view(1, Role::Leader, &[2]);
     for view in &mut views {
@@ -179,7 +179,7 @@ fn node_that_has_not_joined_does_not_count_as_down() {
 }
 
 #[test]
-fn node_phases_come_from_the_newest_map() {
+fn status_takes_node_phases_from_the_newest_cluster_map() {
     let (mut old, mut new) = (cluster_view(1, Role::Leader, &[2, 3]), cluster_view(2, Role::Follower, &[1, 3]));
     (old.map_version, old.paused) = (40, true);
     old.nodes[2].state = NodeState::Draining;
@@ -212,7 +212,7 @@ fn status_is_degraded_when_a_node_cannot_reach_another() {
 }
 
 #[test]
-fn leader_known_only_to_followers_does_not_count() {
+fn status_ignores_a_leader_known_only_to_followers() {
     let views = vec![
         Err("connection refused"),
         Ok(cluster_view(2, Role::Follower, &[3])),
@@ -223,7 +223,7 @@ fn leader_known_only_to_followers_does_not_count() {
 }
 
 #[test]
-fn leader_without_a_quorum_does_not_count() {
+fn status_ignores_a_leader_without_a_quorum() {
     let mut lonely = cluster_view(1, Role::Leader, &[]);
     lonely.shards[0].confirmed_ms_ago = Some(10_000);
     let report = report_from_views(vec![Ok(lonely), Err("timeout"), Err("timeout")]);
@@ -232,7 +232,7 @@ fn leader_without_a_quorum_does_not_count() {
 }
 
 #[test]
-fn leader_with_the_higher_term_wins() {
+fn status_picks_the_leader_with_the_higher_term() {
     let mut old = cluster_view(2, Role::Leader, &[1, 3]);
     old.shards[0].term = "4.2".to_owned();
     let report = report_from_views(vec![Ok(old), Ok(cluster_view(1, Role::Leader, &[2, 3]))]);
@@ -255,7 +255,7 @@ fn status_shows_a_nodes_own_report() {
 }
 
 #[test]
-fn an_endpoint_that_is_named_twice_counts_once() {
+fn status_counts_an_endpoint_named_twice_once() {
     let views = vec![Ok(cluster_view(1, Role::Leader, &[2, 3])), Ok(cluster_view(1, Role::Leader, &[2, 3]))];
     assert_eq!(report_from_views(views).nodes.len(), 3);
 }
@@ -275,7 +275,7 @@ fn status_distinguishes_no_cluster_two_clusters_and_no_response() {
 }
 
 #[test]
-fn a_node_that_peers_report_as_catching_up_does_not_count() {
+fn status_does_not_count_a_node_that_peers_report_as_catching_up() {
     let mut leader = cluster_view(1, Role::Leader, &[2, 3]);
     leader.nodes[2].unready = Some("shard s1 is catching up".to_owned());
     let follower = cluster_view(2, Role::Follower, &[1, 3]);
@@ -289,7 +289,7 @@ fn a_node_that_peers_report_as_catching_up_does_not_count() {
 }
 
 #[test]
-fn warnings_are_listed_once_and_leave_the_verdict_alone() {
+fn status_lists_warnings_once_without_changing_its_verdict() {
     let full = |nodes: &[u32]| Warning {
         code: Warning::MEMORY_FULL.to_owned(),
         nodes: nodes.to_vec(),

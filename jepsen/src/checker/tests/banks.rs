@@ -67,7 +67,7 @@ fn opened_bank() -> HistoryBuilder {
 }
 
 #[test]
-fn bank_total_must_be_conserved() {
+fn bank_checker_rejects_a_changed_total() {
     let read_after = |seen: &[AccountTuple]| read_balances(acknowledged_transfer(opened_bank(), 2, 2, &ASKED), 2, seen);
     read_after(&MOVED).assert_verdict("bank", "valid", "");
     read_after(&MOVED).assert_verdict("certificate", "valid", "");
@@ -93,7 +93,7 @@ fn bank_total_must_be_conserved() {
 }
 
 #[test]
-fn bank_read_respects_real_time() {
+fn bank_checker_rejects_reads_that_violate_real_time_order() {
     let moved = || acknowledged_transfer(opened_bank(), 2, 2, &ASKED);
     // Its balances are right, and of the past. It says so, or says nothing, or lies.
     let behind = "it has version 1 of #0, where 2 was before it began";
@@ -115,7 +115,7 @@ fn bank_read_respects_real_time() {
 }
 
 #[test]
-fn bank_read_must_be_a_snapshot() {
+fn bank_checker_rejects_reads_that_are_not_a_snapshot() {
     // 2 moves 4 from #0 to #1, 3 moves 4 from #2 to #1... and back: the sums are right throughout.
     let third = [(1, 10, 3, 2), (2, 14, 3, 1)];
     let both = || acknowledged_transfer(acknowledged_transfer(opened_bank(), 2, 2, &ASKED), 3, 3, &third);
@@ -143,7 +143,7 @@ fn bank_read_must_be_a_snapshot() {
 }
 
 #[test]
-fn indeterminate_transfer_is_atomic() {
+fn bank_checker_lets_an_unknown_transfer_apply_fully_or_not_at_all() {
     let is_unknown = || {
         let begun = invoke_transfer(opened_bank(), 2, 2, &ASKED);
         begun.event(&format!("\"process\":2,\"type\":\"info\",{},\"error\":\"timeout\"", transfer_json(2)))
@@ -171,7 +171,7 @@ fn indeterminate_transfer_is_atomic() {
 }
 
 #[test]
-fn transfer_preconditions_must_hold() {
+fn bank_checker_rejects_transfers_on_stale_versions() {
     let twice = |version: u64| {
         let lost = acknowledged_transfer(
             acknowledged_transfer(opened_bank(), 2, 2, &ASKED),
@@ -189,7 +189,7 @@ fn transfer_preconditions_must_hold() {
 }
 
 #[test]
-fn refused_transfer_is_checked_as_a_read() {
+fn bank_checker_checks_a_refused_transfer_as_a_read() {
     let moved = || acknowledged_transfer(opened_bank(), 2, 2, &ASKED);
     let old = [(0, 9, 3, 1), (1, 11, 3, 1)];
     refused_transfer(moved(), 3, &old, 2, &MOVED).assert_verdict("bank", "valid", "");
@@ -210,7 +210,7 @@ fn invoke_later_transfer(script: HistoryBuilder) -> HistoryBuilder {
 }
 
 #[test]
-fn bank_without_a_final_read_is_unknown() {
+fn bank_checker_verdict_is_unknown_without_a_final_read() {
     let last = || acknowledged_transfer(read_balances(opened_bank(), 1, &OPENED), 2, 2, &ASKED);
     last().assert_verdict("bank", "unknown", "1 banks were not read after the last of their transfers");
     read_balances(last(), 2, &MOVED).assert_verdict("bank", "valid", "");
@@ -221,7 +221,7 @@ fn bank_without_a_final_read_is_unknown() {
 }
 
 #[test]
-fn bank_checker_counts_transfers_without_a_version() {
+fn bank_checker_rejects_an_ok_transfer_without_a_version() {
     let bare = invoke_transfer(opened_bank(), 1, 2, &ASKED);
     let bare = bare.event(&format!("\"process\":1,\"type\":\"ok\",{},\"shard\":1", transfer_json(2)));
     read_balances(bare, 1, &OPENED).assert_verdict("bank", "invalid", "nothing tells its version");

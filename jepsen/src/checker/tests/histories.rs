@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::checker::coverage::CoverageMinimums;
+use crate::checker::coverage::JepsenCoverageMinimums;
 use crate::checker::{CheckerFinding, CheckerSettings, CheckerVerdict, check_history};
-use crate::history::{EventPairer, HistoryEvent, OperationHistory, ReadMode};
+use crate::history::{HistoryEvent, InvokeCompletionPairer, OperationHistory, ReadMode};
 
 #[derive(Default)]
 pub(super) struct HistoryBuilder {
-    pub(super) pairing: EventPairer,
+    pub(super) pairing: InvokeCompletionPairer,
     index: u64,
     ms: u64,
 }
@@ -85,7 +85,7 @@ pub(super) fn read_result_json(value: u64, revision: u64, applied: u64, log_time
 }
 
 #[test]
-fn lease_reads_are_checked_separately() {
+fn stale_lease_read_fails_the_lease_checker_not_the_linearizable_one() {
     let written = || new_history().ok_op(WRITE_1, &metadata_json(1, 1, 10)).ok_op(WRITE_2, &metadata_json(2, 2, 20));
     let right = || written().ok_op(LEASE, &read_result_json(2, 2, 2, 21));
     right().assert_verdict("lease", "valid", "");
@@ -101,7 +101,7 @@ fn lease_reads_are_checked_separately() {
 }
 
 #[test]
-fn read_weaker_than_requested_is_invalid() {
+fn checker_rejects_a_read_served_weaker_than_requested() {
     let invoke = r#""process":1,"type":"invoke","f":"read","key":"k","mode":"linearizable""#;
     let ok = r#""process":1,"type":"ok","f":"read","key":"k","value":null,"mode":"stale""#;
     new_history().event(invoke).event(ok).assert_verdict("linearizable", "invalid", "promises less");
@@ -120,7 +120,7 @@ fn checker_finds_downgraded_lease_reads() {
 }
 
 #[test]
-fn wrong_versions_are_found_even_if_values_are_right() {
+fn checker_finds_wrong_versions_even_if_values_are_right() {
     let written = || new_history().ok_op(WRITE_1, &metadata_json(1, 1, 10)).ok_op(WRITE_2, &metadata_json(2, 2, 20));
     written().assert_verdict("certificate", "valid", "");
     let lied = || written().ok_op(READ, &read_result_json(2, 1, 2, 21));
@@ -151,7 +151,7 @@ fn wrong_versions_are_found_even_if_values_are_right() {
 }
 
 #[test]
-fn stale_read_must_respect_its_declared_staleness() {
+fn checker_rejects_a_stale_read_older_than_it_declares() {
     let aged = |at: u64, age: u64, read: String| {
         let written =
             new_history().ok_op(WRITE_1, &metadata_json(1, 1, 10)).ok_op(WRITE_2, &metadata_json(2, 2, 20)).at_ms(at);
@@ -174,7 +174,7 @@ fn stale_read_must_respect_its_declared_staleness() {
 }
 
 #[test]
-fn stale_absence_is_invalid_without_a_possible_removal() {
+fn checker_rejects_a_stale_miss_without_a_possible_removal() {
     // Every count is as it should be: it is the values that tell.
     let gone = |before: HistoryBuilder| {
         let written = before.at_ms(20).ok_op(WRITE_2, &metadata_json(2, 2, 20)).at_ms(1_000);
@@ -211,9 +211,9 @@ fn stale_absence_is_invalid_without_a_possible_removal() {
 }
 
 #[test]
-fn evicted_key_stays_absent_until_rewritten() {
+fn checker_demands_an_evicted_key_stay_absent_until_rewritten() {
     let said = |script: HistoryBuilder, evicts: bool, checker: &str| {
-        let minima = CoverageMinimums { ok: 1, evictions: 1, ..CoverageMinimums::default() };
+        let minima = JepsenCoverageMinimums { ok: 1, evictions: 1, ..JepsenCoverageMinimums::default() };
         let found = check_history(&script.build(), &CheckerSettings { evicts, minima, ..CheckerSettings::default() });
         let finding = found.findings.into_iter().find(|finding| finding.checker == checker);
         finding.expect("it has something to say").verdict.as_str()
@@ -237,7 +237,7 @@ fn evicted_key_stays_absent_until_rewritten() {
 }
 
 #[test]
-fn a_shards_clock_never_goes_back() {
+fn checker_rejects_a_shard_clock_that_goes_back() {
     let back = new_history().ok_op(WRITE_1, &metadata_json(1, 1, 10)).ok_op(READ, &read_result_json(1, 1, 1, 9));
     back.assert_verdict("monotonic", "invalid", "the clock of shard 1 goes back from 10 to 9");
     // Those that overlap have no order.
@@ -248,7 +248,7 @@ fn a_shards_clock_never_goes_back() {
 }
 
 #[test]
-fn keys_expire_by_log_time() {
+fn checker_judges_key_expiry_by_log_time() {
     let with_ttl = format!("{WRITE_1},\"ttl_ms\":100");
     let written = || new_history().ok_op(&with_ttl, &metadata_json(1, 1, 1_000));
     let gone = || written().ok_op(READ, &read_result_json(0, 0, 1, 1_100));
@@ -316,7 +316,7 @@ fn checker_accepts_absence_only_after_an_open_write_can_expire() {
 }
 
 #[test]
-fn reported_ttl_ends_by_the_deadline() {
+fn checker_rejects_a_reported_ttl_that_outlasts_the_deadline() {
     let with_ttl = format!("{WRITE_1},\"ttl_ms\":100");
     let written = || new_history().ok_op(&with_ttl, &metadata_json(1, 1, 1_000));
     let left = |ms: u64| format!("{},\"ttl_ms\":{ms}", read_result_json(1, 1, 1, 1_040));
@@ -331,7 +331,7 @@ fn reported_ttl_ends_by_the_deadline() {
 }
 
 #[test]
-fn failed_cas_counts_as_a_read() {
+fn checker_treats_a_failed_cas_as_a_read() {
     let cas = |counts_on: u64, old: &str| {
         let cas = format!("\"f\":\"cas\",\"key\":\"k\",\"value\":[{old},9]");
         let revision = if counts_on == 0 { String::new() } else { format!(",\"revision\":{counts_on}") };
@@ -364,7 +364,7 @@ fn failed_cas_counts_as_a_read() {
 }
 
 #[test]
-fn set_keeps_added_elements() {
+fn set_checker_rejects_lost_elements() {
     let add = |value: u64| format!("\"f\":\"add\",\"key\":\"e{value}\",\"value\":{value}");
     let all = |seen: &str| format!("\"value\":{seen}");
     let added = || new_history().ok_op(&add(1), "").ok_op(&add(2), "");
@@ -389,7 +389,7 @@ fn set_keeps_added_elements() {
 }
 
 #[test]
-fn shards_must_serve_after_faults_are_healed() {
+fn checker_demands_that_shards_serve_after_faults_are_healed() {
     let broken = || {
         let written = new_history().ok_op(WRITE_1, &metadata_json(1, 1, 10));
         written.fault("fault", r#"{"name":"kill","nodes":[2],"bit":true}"#)
@@ -411,7 +411,7 @@ fn shards_must_serve_after_faults_are_healed() {
 }
 
 #[test]
-fn replicas_at_the_same_entry_must_have_the_same_hash() {
+fn checker_rejects_replicas_with_different_hashes_at_one_entry() {
     let look = |script: HistoryBuilder, seen: &str| {
         let event = "\"process\":\"observer\",\"type\":\"info\",\"f\":\"compare\",\"shard\":1";
         script.event(&format!("{event},\"replicas\":[{seen}]"))
@@ -481,7 +481,7 @@ fn valid_verdict_needs_enough_operations_and_effective_faults() {
 #[test]
 fn coverage_demands_member_changes_and_faults_during_them() {
     let demanding = |changes: u64, changes_hit: u64| {
-        let minima = CoverageMinimums { changes, changes_hit, ..CoverageMinimums::default() };
+        let minima = JepsenCoverageMinimums { changes, changes_hit, ..JepsenCoverageMinimums::default() };
         CheckerSettings { minima, ..CheckerSettings::default() }
     };
     // A change that was asked for at 1 ms, begun at 11 ms and over at 31 ms, and a kill.
@@ -534,7 +534,7 @@ fn coverage_notices_gaps_in_a_history() {
         let event = r#""process":"observer","type":"info","f":"compare","shard":1"#;
         format!("{event},\"replicas\":[{{\"node\":{node},{told}}},{{\"node\":3,{told}}}]")
     };
-    let said = |script: HistoryBuilder, minima: CoverageMinimums| {
+    let said = |script: HistoryBuilder, minima: JepsenCoverageMinimums| {
         let settings = CheckerSettings { minima, ..CheckerSettings::default() };
         let found = check_history(&script.build(), &settings).findings;
         let coverage = found.into_iter().find(|finding| finding.checker == "coverage");
@@ -544,22 +544,22 @@ fn coverage_notices_gaps_in_a_history() {
         }
     };
     let work = || new_history().ok_op(WRITE_1, &metadata_json(1, 1, 10)).ok_op(LEASE, &read_result_json(1, 1, 1, 10));
-    let few = || CoverageMinimums { ok: 1, ..CoverageMinimums::default() };
+    let few = || JepsenCoverageMinimums { ok: 1, ..JepsenCoverageMinimums::default() };
     let whole = || work().event(&compared(1)).event(mark);
     let nodes = BTreeSet::from([1, 3]);
-    let all = || CoverageMinimums { shards: 1, modes: BTreeSet::from([ReadMode::Lease]), ended: true, ..few() };
-    assert_eq!(said(whole(), CoverageMinimums { nodes: nodes.clone(), ..all() }), "decided");
-    let shards = said(whole(), CoverageMinimums { shards: 2, ..all() });
+    let all = || JepsenCoverageMinimums { shards: 1, modes: BTreeSet::from([ReadMode::Lease]), ended: true, ..few() };
+    assert_eq!(said(whole(), JepsenCoverageMinimums { nodes: nodes.clone(), ..all() }), "decided");
+    let shards = said(whole(), JepsenCoverageMinimums { shards: 2, ..all() });
     assert_eq!(shards, "acknowledged by shard 2: 0 where 1 are the least");
-    let modes = said(whole(), CoverageMinimums { modes: BTreeSet::from([ReadMode::Stale]), ..all() });
+    let modes = said(whole(), JepsenCoverageMinimums { modes: BTreeSet::from([ReadMode::Stale]), ..all() });
     assert_eq!(modes, "answered stale reads: 0 where 1 are the least");
     let silent = work().event(&compared(2)).event(mark);
-    let silent = said(silent, CoverageMinimums { nodes: nodes.clone(), ..all() });
+    let silent = said(silent, JepsenCoverageMinimums { nodes: nodes.clone(), ..all() });
     assert_eq!(silent, "hashes of states told by n1 in the end: 0 where 1 are the least");
     // What was told before the heal is not of the end.
     let early = work().event(&compared(1)).at_ms(1_000);
     let early = early.fault("heal", r#"{"name":"kill"}"#).event(mark);
-    assert!(said(early, CoverageMinimums { nodes, ..all() }).contains("told by n1 in the end"));
+    assert!(said(early, JepsenCoverageMinimums { nodes, ..all() }).contains("told by n1 in the end"));
     assert_eq!(said(work(), all()), "the history was cut: it lacks the mark of its end");
     let after = said(whole().ok_op(READ, &read_result_json(1, 1, 1, 10)), all());
     assert_eq!(after, "the history was cut: it lacks the mark of its end");
@@ -586,7 +586,7 @@ fn history_with_adds() -> HistoryBuilder {
 }
 
 #[test]
-fn pages_together_hold_all_added_elements() {
+fn set_checker_demands_every_added_element_across_pages() {
     read_page(history_with_adds(), "null", "[1,10,2,3]", false).assert_verdict("set", "valid", "");
     let two = |first: &str, second: &str| {
         let first_page = read_page(history_with_adds(), "null", first, true);
@@ -657,7 +657,7 @@ fn set_checker_ignores_refused_page_reads() {
 }
 
 #[test]
-fn page_must_be_monotonic_in_each_of_its_shards() {
+fn monotonic_checker_rejects_a_page_that_goes_back_in_any_shard() {
     let listed = |applied: u64| {
         let facts = r#""shard":2,"revision":7,"applied":7"#;
         let script = new_history().ok_op(&add_element_json(1), facts);
@@ -677,7 +677,7 @@ fn page_must_be_monotonic_in_each_of_its_shards() {
 }
 
 #[test]
-fn each_increment_is_counted_once() {
+fn counter_checker_demands_each_increment_be_counted_once() {
     let increment =
         |script: HistoryBuilder, sum: u64| script.ok_op(r#""f":"increment","key":"c""#, &format!("\"value\":{sum}"));
     let count =

@@ -11,12 +11,13 @@ use todc_utils::{History, Specification, WGLChecker};
 use crate::checker::linearizable::{Linearizability, check_key, drop_unobserved_writes, minimise_violation};
 use crate::checker::op::{RegisterOp, RegisterStep};
 use crate::checker::solvers::{
-    ClaimedOrderError, OrderSearchResult, SearchBudget, ZoneCheckResult, check_by_zones, search_linearization,
-    verify_claimed_order,
+    LinearizationSearchBudget, LinearizationSearchResult, WitnessOrderError, ZoneLinearizabilityResult, check_by_zones,
+    search_linearization, verify_claimed_order,
 };
 
 /// On a busy machine little may take long.
-const AMPLE: SearchBudget = SearchBudget { time: Duration::from_secs(600), memory_bytes: 1 << 30 };
+const AMPLE: LinearizationSearchBudget =
+    LinearizationSearchBudget { time: Duration::from_secs(600), memory_bytes: 1 << 30 };
 
 /// How many random histories a test checks: quick by default.
 fn test_rounds(default: u64) -> u64 {
@@ -204,9 +205,9 @@ fn linearizable_histories_are_never_reported_invalid() {
         let mut ops = simulate_clients(plan, &mut random);
         drop_unobserved_writes(&mut ops);
         assert_eq!(verify_claimed_order(&ops), Ok(()), "{plan:?} {ops:#?}");
-        assert!(!matches!(check_by_zones(&ops), ZoneCheckResult::Illegal(_)), "{plan:?} {ops:#?}");
-        let brief = SearchBudget { time: Duration::from_millis(200), ..AMPLE };
-        assert_ne!(search_linearization(&ops, brief), OrderSearchResult::Illegal, "{plan:?} {ops:#?}");
+        assert!(!matches!(check_by_zones(&ops), ZoneLinearizabilityResult::Illegal(_)), "{plan:?} {ops:#?}");
+        let brief = LinearizationSearchBudget { time: Duration::from_millis(200), ..AMPLE };
+        assert_ne!(search_linearization(&ops, brief), LinearizationSearchResult::Illegal, "{plan:?} {ops:#?}");
         for op in &mut ops {
             (op.revision, op.applied) = (None, None);
         }
@@ -222,13 +223,13 @@ fn assert_linearizability(expected: bool, steps: &[(u64, u64, RegisterStep)]) {
     }
     assert_eq!(is_linearizable_brute_force(&ops), expected, "brute force");
     assert_eq!(is_linearizable_by_todc(&ops), expected, "todc-utils");
-    let found = if expected { OrderSearchResult::Linearizable } else { OrderSearchResult::Illegal };
+    let found = if expected { LinearizationSearchResult::Linearizable } else { LinearizationSearchResult::Illegal };
     assert_eq!(search_linearization(&ops, AMPLE), found, "search");
     drop_unobserved_writes(&mut ops);
     match check_by_zones(&ops) {
-        ZoneCheckResult::NotApplicable => {}
-        said @ (ZoneCheckResult::Linearizable | ZoneCheckResult::Illegal(_)) => {
-            assert_eq!(said == ZoneCheckResult::Linearizable, expected, "zones: {said:?}");
+        ZoneLinearizabilityResult::NotApplicable => {}
+        said @ (ZoneLinearizabilityResult::Linearizable | ZoneLinearizabilityResult::Illegal(_)) => {
+            assert_eq!(said == ZoneLinearizabilityResult::Linearizable, expected, "zones: {said:?}");
         }
     }
     let response = check_key(&ops, AMPLE).result;
@@ -254,7 +255,7 @@ fn solvers_decide_read_write_histories() {
 }
 
 #[test]
-fn open_operations_may_take_effect_late_or_never() {
+fn checker_lets_open_operations_take_effect_late_or_never() {
     use RegisterStep::{Cas, Delete, Read, Write};
     assert_linearizability(true, &[(1, 0, Write(1)), (2, 3, Read(None)), (4, 5, Read(Some(1)))]);
     assert_linearizability(true, &[(1, 0, Write(1)), (2, 3, Read(None))]);
@@ -290,7 +291,7 @@ fn op_with_versions(place: usize, call: u64, step: RegisterStep, revision: u64, 
 }
 
 #[test]
-fn claimed_order_is_verified_or_rejected_with_a_reason() {
+fn claimed_linearization_is_verified_or_rejected_with_a_reason() {
     use RegisterStep::{Cas, Delete, Read, Write};
     let good = [
         op_with_versions(0, 1, Write(1), 5, 5),
@@ -307,32 +308,32 @@ fn claimed_order_is_verified_or_rejected_with_a_reason() {
         verify_claimed_order(&ops)
     };
     // The read came later than the swap by its count.
-    assert_eq!(with(1, op_with_versions(1, 3, Read(Some(1)), 5, 8)), Err(ClaimedOrderError::RealTimeOrder(1, 2)));
+    assert_eq!(with(1, op_with_versions(1, 3, Read(Some(1)), 5, 8)), Err(WitnessOrderError::RealTimeOrder(1, 2)));
     // The version is another one's.
-    assert_eq!(with(1, op_with_versions(1, 3, Read(Some(1)), 6, 7)), Err(ClaimedOrderError::VersionMismatch(0, 1)));
+    assert_eq!(with(1, op_with_versions(1, 3, Read(Some(1)), 6, 7)), Err(WitnessOrderError::VersionMismatch(0, 1)));
     // The swap saw what was not there.
-    assert_eq!(with(2, op_with_versions(2, 5, Cas(Some(3), 2), 8, 8)), Err(ClaimedOrderError::Illegal(2, Some(0))));
+    assert_eq!(with(2, op_with_versions(2, 5, Cas(Some(3), 2), 8, 8)), Err(WitnessOrderError::Illegal(2, Some(0))));
     // It began after the deletion had ended, and claims to be before it.
-    assert_eq!(with(4, op_with_versions(4, 9, Read(None), 0, 7)), Err(ClaimedOrderError::Illegal(4, Some(0))));
-    assert_eq!(with(4, register_op(4, 9, 10, Read(None))), Err(ClaimedOrderError::NoVersions(4)));
+    assert_eq!(with(4, op_with_versions(4, 9, Read(None), 0, 7)), Err(WitnessOrderError::Illegal(4, Some(0))));
+    assert_eq!(with(4, register_op(4, 9, 10, Read(None))), Err(WitnessOrderError::NoVersions(4)));
 }
 
 #[test]
-fn claimed_order_uses_open_deletes_where_needed() {
+fn claimed_linearization_uses_indeterminate_deletes_where_needed() {
     use RegisterStep::{Delete, Read, Write};
     let absent = op_with_versions(2, 7, Read(None), 0, 6);
     let early = register_op(3, 2, 0, Delete);
     let late = register_op(4, 9, 0, Delete);
     let write = op_with_versions(0, 3, Write(1), 5, 5);
     assert_eq!(verify_claimed_order(&[write, absent, late, early]), Ok(()));
-    assert_eq!(verify_claimed_order(&[write, absent, late]), Err(ClaimedOrderError::Illegal(1, Some(0))));
-    assert_eq!(verify_claimed_order(&[write, absent]), Err(ClaimedOrderError::Illegal(1, Some(0))));
+    assert_eq!(verify_claimed_order(&[write, absent, late]), Err(WitnessOrderError::Illegal(1, Some(0))));
+    assert_eq!(verify_claimed_order(&[write, absent]), Err(WitnessOrderError::Illegal(1, Some(0))));
     // One that was taken cannot be taken again.
     let again = op_with_versions(5, 11, Write(2), 8, 8);
     let absent_again = op_with_versions(6, 13, Read(None), 0, 8);
     assert_eq!(verify_claimed_order(&[write, absent, again, absent_again, early, late]), Ok(()));
     let lacking = verify_claimed_order(&[write, absent, again, absent_again, early]);
-    assert_eq!(lacking, Err(ClaimedOrderError::Illegal(3, Some(2))));
+    assert_eq!(lacking, Err(WitnessOrderError::Illegal(3, Some(2))));
     // It explains the absence before its own beginning: the read after it had ended by then.
     let seen = op_with_versions(7, 5, Read(Some(1)), 5, 7);
     assert!(verify_claimed_order(&[write, absent, seen, early]).is_err());
@@ -374,16 +375,16 @@ struct SolverAgreementCounts {
 fn assert_solvers_agree(ops: &[RegisterOp], tally: &mut SolverAgreementCounts) {
     let truth = is_linearizable_brute_force(ops);
     assert_eq!(is_linearizable_by_todc(ops), truth, "todc-utils: {ops:#?}");
-    let found = if truth { OrderSearchResult::Linearizable } else { OrderSearchResult::Illegal };
+    let found = if truth { LinearizationSearchResult::Linearizable } else { LinearizationSearchResult::Illegal };
     assert_eq!(search_linearization(ops, AMPLE), found, "search: {ops:#?}");
     let mut seen = ops.to_vec();
     drop_unobserved_writes(&mut seen);
     assert_eq!(is_linearizable_brute_force(&seen), truth, "without unseen writes: {ops:#?}");
     match check_by_zones(&seen) {
-        ZoneCheckResult::NotApplicable => {}
-        said @ (ZoneCheckResult::Linearizable | ZoneCheckResult::Illegal(_)) => {
+        ZoneLinearizabilityResult::NotApplicable => {}
+        said @ (ZoneLinearizabilityResult::Linearizable | ZoneLinearizabilityResult::Illegal(_)) => {
             tally.by_zones += 1;
-            assert_eq!(said == ZoneCheckResult::Linearizable, truth, "zones: {ops:#?}");
+            assert_eq!(said == ZoneLinearizabilityResult::Linearizable, truth, "zones: {ops:#?}");
         }
     }
     if verify_claimed_order(&seen).is_ok() {
@@ -515,7 +516,8 @@ fn search_matches_known_verdicts_on_etcd_histories() {
     assert_eq!(histories.len(), 102);
     assert_eq!(histories.iter().filter(|history| history.is_linearizable).count(), 23);
     for HistoryWithKnownVerdict { name, is_linearizable, ops } in histories {
-        let expected = if is_linearizable { OrderSearchResult::Linearizable } else { OrderSearchResult::Illegal };
+        let expected =
+            if is_linearizable { LinearizationSearchResult::Linearizable } else { LinearizationSearchResult::Illegal };
         assert_eq!(search_linearization(&ops, AMPLE), expected, "{name}: {} operations", ops.len());
     }
 }
@@ -534,7 +536,7 @@ fn todc_matches_known_verdicts_on_etcd_histories() {
 }
 
 #[test]
-fn search_gives_up_when_its_budget_is_exhausted() {
+fn linearizability_search_gives_up_when_its_budget_is_exhausted() {
     // Many open compare-and-swaps that may be next at any time, and a read that none explains.
     let mut ops: Vec<RegisterOp> = Vec::new();
     for i in 0..40 {
@@ -542,8 +544,8 @@ fn search_gives_up_when_its_budget_is_exhausted() {
         ops.push(register_op(i, 1_000 + i as u64, 0, RegisterStep::Cas(Some(i as u64), 100 + i as u64)));
     }
     ops.push(register_op(80, 2_000, 2_001, RegisterStep::Read(Some(7_777))));
-    let poor = SearchBudget { memory_bytes: 1 << 10, ..AMPLE };
-    assert!(matches!(search_linearization(&ops, poor), OrderSearchResult::GaveUp(_)));
-    let brief = SearchBudget { time: Duration::from_millis(50), ..AMPLE };
-    assert!(matches!(search_linearization(&ops, brief), OrderSearchResult::GaveUp(_)));
+    let poor = LinearizationSearchBudget { memory_bytes: 1 << 10, ..AMPLE };
+    assert!(matches!(search_linearization(&ops, poor), LinearizationSearchResult::GaveUp(_)));
+    let brief = LinearizationSearchBudget { time: Duration::from_millis(50), ..AMPLE };
+    assert!(matches!(search_linearization(&ops, brief), LinearizationSearchResult::GaveUp(_)));
 }

@@ -19,19 +19,19 @@ use bytes::Bytes;
 use steadfast_codec::types::{ClusterId, NodeId, ShardId};
 
 use super::{BootstrapLockGuard, ClusterBootstrapper};
-use crate::cluster::membership::ReleaseClaimError;
+use crate::cluster::membership::BootstrapUnclaimError;
 use crate::node::directory::identity::DirectoryClaimError;
 use crate::node::replicas::ReplicaAssignment;
-use crate::transport::bootstrap::{BootstrapClaim, ClaimResponse, ReleaseClaimRequest};
+use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, BootstrapUnclaimRequest};
 use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 
 impl ClusterBootstrapper {
-    pub(crate) async fn handle_claim(&self, body: Bytes) -> Result<ClaimResponse, PeerRequestRefusal> {
+    pub(crate) async fn handle_claim(&self, body: Bytes) -> Result<BootstrapClaimResponse, PeerRequestRefusal> {
         let claim = BootstrapClaim::decode(body)?;
         self.check_not_failed()?;
         let listed = claim.nodes.iter().find(|(node, _)| *node == claim.node);
         if listed.is_none_or(|(_, address)| *address != self.ctx.config.peer_advertise) {
-            return Ok(ClaimResponse::Refused(format!(
+            return Ok(BootstrapClaimResponse::Refused(format!(
                 "it is advertised as {}, so list it under that address",
                 self.ctx.config.peer_advertise
             )));
@@ -39,10 +39,10 @@ impl ClusterBootstrapper {
         match self.ctx.directory.accept_claim(claim.clone()).await {
             Ok(_) => {}
             Err(DirectoryClaimError::AlreadyClaimed { node, cluster }) if cluster == claim.cluster => {
-                return Ok(ClaimResponse::Refused(already_member_message(node, cluster)));
+                return Ok(BootstrapClaimResponse::Refused(already_member_message(node, cluster)));
             }
             Err(DirectoryClaimError::AlreadyClaimed { node, cluster }) => {
-                return Ok(ClaimResponse::InOtherCluster(already_member_message(node, cluster)));
+                return Ok(BootstrapClaimResponse::InOtherCluster(already_member_message(node, cluster)));
             }
             Err(error @ DirectoryClaimError::DiskFull(_)) => return Err(retry_later_refusal(error.to_string())),
             Err(error @ DirectoryClaimError::Io(_)) => {
@@ -51,16 +51,16 @@ impl ClusterBootstrapper {
             }
         }
         // The claim is held from here on, whatever becomes of the rest.
-        self.membership.join_cluster().await.map(|()| ClaimResponse::Done).map_err(retry_later_refusal)
+        self.membership.join_cluster().await.map(|()| BootstrapClaimResponse::Done).map_err(retry_later_refusal)
     }
 
-    pub(crate) async fn handle_release(&self, body: Bytes) -> Result<ClaimResponse, PeerRequestRefusal> {
-        let ReleaseClaimRequest { cluster } = ReleaseClaimRequest::decode(body)?;
+    pub(crate) async fn handle_release(&self, body: Bytes) -> Result<BootstrapClaimResponse, PeerRequestRefusal> {
+        let BootstrapUnclaimRequest { cluster } = BootstrapUnclaimRequest::decode(body)?;
         self.check_not_failed()?;
         match self.ctx.directory.member() {
-            None => return Ok(ClaimResponse::Done),
+            None => return Ok(BootstrapClaimResponse::Done),
             Some(member) if member.cluster != cluster => {
-                return Ok(ClaimResponse::InOtherCluster(already_member_message(member.node, member.cluster)));
+                return Ok(BootstrapClaimResponse::InOtherCluster(already_member_message(member.node, member.cluster)));
             }
             Some(_) => {}
         }
@@ -69,28 +69,28 @@ impl ClusterBootstrapper {
             return Err(retry_later_refusal("it is still bootstrapping that cluster".into()));
         };
         match self.release_own_claim(cluster, turn).await {
-            Ok(()) => Ok(ClaimResponse::Done),
-            Err(error @ ReleaseClaimError::Bootstrapped) => Ok(ClaimResponse::Refused(error.to_string())),
-            Err(ReleaseClaimError::Unknown(why)) => Err(retry_later_refusal(why)),
+            Ok(()) => Ok(BootstrapClaimResponse::Done),
+            Err(error @ BootstrapUnclaimError::Bootstrapped) => Ok(BootstrapClaimResponse::Refused(error.to_string())),
+            Err(BootstrapUnclaimError::Unknown(why)) => Err(retry_later_refusal(why)),
         }
     }
 
-    pub(crate) async fn handle_initialize(&self, body: Bytes) -> Result<ClaimResponse, PeerRequestRefusal> {
-        let ReleaseClaimRequest { cluster } = ReleaseClaimRequest::decode(body)?;
+    pub(crate) async fn handle_initialize(&self, body: Bytes) -> Result<BootstrapClaimResponse, PeerRequestRefusal> {
+        let BootstrapUnclaimRequest { cluster } = BootstrapUnclaimRequest::decode(body)?;
         match self.ctx.directory.member() {
             Some(member) if member.cluster == cluster => Ok(self.initialize_meta_shard().await),
-            Some(_) | None => Ok(ClaimResponse::Refused("this node is not in that cluster".into())),
+            Some(_) | None => Ok(BootstrapClaimResponse::Refused("this node is not in that cluster".into())),
         }
     }
 
     /// Creates the meta shard's group, unless it exists.
-    pub(super) async fn initialize_meta_shard(&self) -> ClaimResponse {
+    pub(super) async fn initialize_meta_shard(&self) -> BootstrapClaimResponse {
         let (Some(claim), Some(shard)) = (self.ctx.directory.current_claim(), self.replicas.get(ShardId::META)) else {
-            return ClaimResponse::Refused("this node belongs to no cluster".into());
+            return BootstrapClaimResponse::Refused("this node belongs to no cluster".into());
         };
         match shard.initialize_group(&ReplicaAssignment::for_meta_shard(&claim).replicas).await {
-            Ok(()) => ClaimResponse::Done,
-            Err(error) => ClaimResponse::Refused(error.to_string()),
+            Ok(()) => BootstrapClaimResponse::Done,
+            Err(error) => BootstrapClaimResponse::Refused(error.to_string()),
         }
     }
 
@@ -99,13 +99,13 @@ impl ClusterBootstrapper {
         &self,
         cluster: ClusterId,
         turn: BootstrapLockGuard,
-    ) -> Result<(), ReleaseClaimError> {
+    ) -> Result<(), BootstrapUnclaimError> {
         let membership = Arc::clone(&self.membership);
         let released = self.ctx.run_to_completion(async move {
             let _turn = turn;
             membership.release_claim(cluster).await
         });
-        released.await.unwrap_or_else(|| Err(ReleaseClaimError::Unknown("this node is stopping".into())))
+        released.await.unwrap_or_else(|| Err(BootstrapUnclaimError::Unknown("this node is stopping".into())))
     }
 
     /// Refuses after a fatal error: the disk may not hold what the node believes.

@@ -1,5 +1,5 @@
 //! Bootstrap (decision 17): creates a cluster, and can resume wherever it was interrupted. It owns the lock
-//! that lets one call at a time do so. [`Node::init_cluster`] coordinates; [`claims`] answers a
+//! that lets one call at a time do so. `Node::init_cluster` coordinates; [`claims`] answers a
 //! coordinator.
 //!
 //! ```text
@@ -19,9 +19,9 @@ use std::sync::Arc;
 
 use rand::RngExt;
 use steadfast_codec::limits;
-use steadfast_codec::types::{ClusterId, MapEpoch, NodeId};
+use steadfast_codec::types::{ClusterId, NodeId, SlotMapEpoch};
 use steadfast_state::entry::membership::NodeAddresses;
-use steadfast_state::entry::meta::{self, GroupPhase, MetaCommand};
+use steadfast_state::entry::meta::{self, GroupCreationPhase, MetaCommand};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
@@ -34,7 +34,7 @@ use crate::node::replicas::LocalReplicas;
 use crate::routing::RequestRouter;
 use crate::sys::net::PeerAddress;
 use crate::sys::runtime;
-use crate::transport::bootstrap::{BootstrapClaim, ClaimResponse, ReleaseClaimRequest};
+use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse, BootstrapUnclaimRequest};
 use crate::transport::frame::PeerRequestKind;
 
 mod claims;
@@ -126,8 +126,8 @@ impl ClusterBootstrapper {
     ) -> Result<bool, BootstrapError> {
         match self.claim_other_nodes(claim).await {
             Ok(()) => {}
-            Err(RemoteClaimFailure::Refused(why)) => return Err(self.roll_back_claims(claim, turn, &why).await),
-            Err(RemoteClaimFailure::Unknown(why)) => {
+            Err(BootstrapClaimFailure::Refused(why)) => return Err(self.roll_back_claims(claim, turn, &why).await),
+            Err(BootstrapClaimFailure::Unknown(why)) => {
                 return Err(BootstrapError::Unavailable(format!(
                     "{why}; the nodes claimed so far stay claimed; repeat the request to resume"
                 )));
@@ -141,11 +141,11 @@ impl ClusterBootstrapper {
     /// Checks that all other nodes are up and free, so that a wrong address leaves none claimed.
     /// The probe releases a random cluster id: a free node accepts that, a claimed one refuses.
     async fn check_nodes_unclaimed(&self, claim: &BootstrapClaim) -> Result<(), BootstrapError> {
-        let nobody = ReleaseClaimRequest { cluster: ClusterId(runtime::task_rng().random()) };
+        let nobody = BootstrapUnclaimRequest { cluster: ClusterId(runtime::task_rng().random()) };
         for (_, address) in other_claimed_nodes(claim) {
             match self.ctx.send_bootstrap_request(address, PeerRequestKind::Release, nobody.encode()).await {
-                Ok(ClaimResponse::Done) => {}
-                Ok(ClaimResponse::InOtherCluster(why) | ClaimResponse::Refused(why)) => {
+                Ok(BootstrapClaimResponse::Done) => {}
+                Ok(BootstrapClaimResponse::InOtherCluster(why) | BootstrapClaimResponse::Refused(why)) => {
                     return Err(BootstrapError::Conflict(format!("{address} is not free: {why}; nothing was changed")));
                 }
                 Err(why) => {
@@ -187,15 +187,15 @@ impl ClusterBootstrapper {
         }
     }
 
-    async fn claim_other_nodes(&self, claim: &BootstrapClaim) -> Result<(), RemoteClaimFailure> {
+    async fn claim_other_nodes(&self, claim: &BootstrapClaim) -> Result<(), BootstrapClaimFailure> {
         for (node, address) in other_claimed_nodes(claim) {
             let body = BootstrapClaim { node: *node, ..claim.clone() }.encode();
             match self.ctx.send_bootstrap_request(address, PeerRequestKind::Claim, body).await {
-                Ok(ClaimResponse::Done) => {}
-                Ok(ClaimResponse::InOtherCluster(why) | ClaimResponse::Refused(why)) => {
-                    return Err(RemoteClaimFailure::Refused(format!("{address} cannot be {node}: {why}")));
+                Ok(BootstrapClaimResponse::Done) => {}
+                Ok(BootstrapClaimResponse::InOtherCluster(why) | BootstrapClaimResponse::Refused(why)) => {
+                    return Err(BootstrapClaimFailure::Refused(format!("{address} cannot be {node}: {why}")));
                 }
-                Err(why) => return Err(RemoteClaimFailure::Unknown(why)),
+                Err(why) => return Err(BootstrapClaimFailure::Unknown(why)),
             }
         }
         Ok(())
@@ -211,12 +211,12 @@ impl ClusterBootstrapper {
         turn: BootstrapLockGuard,
         refused: &str,
     ) -> BootstrapError {
-        let release = ReleaseClaimRequest { cluster: claim.cluster };
+        let release = BootstrapUnclaimRequest { cluster: claim.cluster };
         let mut held = Vec::new();
         for (_, address) in other_claimed_nodes(claim) {
             match self.ctx.send_bootstrap_request(address, PeerRequestKind::Release, release.encode()).await {
-                Ok(ClaimResponse::Done | ClaimResponse::InOtherCluster(_)) => {}
-                Ok(ClaimResponse::Refused(why)) => held.push(format!("{address}: {why}")),
+                Ok(BootstrapClaimResponse::Done | BootstrapClaimResponse::InOtherCluster(_)) => {}
+                Ok(BootstrapClaimResponse::Refused(why)) => held.push(format!("{address}: {why}")),
                 Err(why) => held.push(why),
             }
         }
@@ -240,15 +240,15 @@ impl ClusterBootstrapper {
         let verdict = if *first == claim.node {
             self.initialize_meta_shard().await
         } else {
-            let body = ReleaseClaimRequest { cluster: claim.cluster }.encode();
+            let body = BootstrapUnclaimRequest { cluster: claim.cluster }.encode();
             self.ctx
                 .send_bootstrap_request(address, PeerRequestKind::InitializeGroup, body)
                 .await
-                .unwrap_or_else(ClaimResponse::Refused)
+                .unwrap_or_else(BootstrapClaimResponse::Refused)
         };
         match verdict {
-            ClaimResponse::Done => Ok(()),
-            ClaimResponse::InOtherCluster(why) | ClaimResponse::Refused(why) => {
+            BootstrapClaimResponse::Done => Ok(()),
+            BootstrapClaimResponse::InOtherCluster(why) | BootstrapClaimResponse::Refused(why) => {
                 Err(BootstrapError::Unavailable(format!(
                     "{first} at {address} did not bootstrap the cluster: {why}; repeat the request to \
                  resume"
@@ -285,7 +285,7 @@ impl ClusterBootstrapper {
             return Ok(());
         }
         let table = self.ctx.routing_table();
-        if table.version() == MapEpoch(0) {
+        if table.version() == SlotMapEpoch(0) {
             return Err("this node has not seen the map yet".into());
         }
         Err(format!("{} was not ready in time", shards_being_created(&table).join(" ")))
@@ -297,7 +297,7 @@ impl ClusterBootstrapper {
     }
 }
 
-enum RemoteClaimFailure {
+enum BootstrapClaimFailure {
     Refused(String),
     /// It did not respond, or does not know: it may be claimed.
     Unknown(String),
@@ -305,7 +305,7 @@ enum RemoteClaimFailure {
 
 fn shards_being_created(table: &RoutingTable) -> Vec<String> {
     let records = table.cluster_map().shards().values();
-    let creating = records.filter(|record| record.phase == GroupPhase::Creating);
+    let creating = records.filter(|record| record.phase == GroupCreationPhase::Creating);
     creating.map(|record| record.group.to_string()).collect()
 }
 

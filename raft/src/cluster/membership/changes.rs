@@ -10,9 +10,9 @@
 //! finds the operation of the first.
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{MapEpoch, NodeId, OperationId};
+use steadfast_codec::types::{MembershipOperationId, NodeId, SlotMapEpoch};
 use steadfast_state::entry::membership::{MembershipRequest, NodeAddresses};
-use steadfast_state::machine::meta::{ClusterMap, NodePhase, OperationRecord};
+use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase};
 use tokio::time::{Instant, timeout_at};
 
 use super::MembershipManager;
@@ -69,7 +69,7 @@ pub enum MembershipChangeError {
     Conflict(String),
     /// A duplicate request: there is nothing to start.
     #[error("{}", .0.why)]
-    AlreadyDone(Box<RedundantChange>),
+    AlreadyDone(Box<RedundantMembershipChange>),
     /// The new node's address is a client port.
     #[error("{0} {CLIENT_PORT_MESSAGE}")]
     ClientPort(PeerAddress),
@@ -80,9 +80,9 @@ pub enum MembershipChangeError {
     #[error("the plan was made on version {planned} of the cluster map, which is now at {now}")]
     Outdated {
         /// The version of the plan.
-        planned: MapEpoch,
+        planned: SlotMapEpoch,
         /// The version now.
-        now: MapEpoch,
+        now: SlotMapEpoch,
     },
     /// The new node or the meta shard did not respond.
     #[error("{0}")]
@@ -104,9 +104,9 @@ fn describe_blocked_plan(plan: &PlacementPlan) -> String {
 
 /// A request that is already done or under way.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RedundantChange {
+pub struct RedundantMembershipChange {
     /// The map version that shows it.
-    pub at: MapEpoch,
+    pub at: SlotMapEpoch,
     /// Why it is redundant.
     pub why: String,
     /// The operation responsible, if still recorded.
@@ -117,13 +117,13 @@ impl MembershipManager {
     fn already_done_error(&self, table: &RoutingTable, found: DuplicateChangeMatch) -> MembershipChangeError {
         let operation = found.operation.and_then(|it| self.operation_progress(table.cluster_map(), it));
         let (at, why) = (table.version(), found.why);
-        MembershipChangeError::AlreadyDone(Box::new(RedundantChange { at, why, operation }))
+        MembershipChangeError::AlreadyDone(Box::new(RedundantMembershipChange { at, why, operation }))
     }
 
     pub(crate) async fn plan_change(
         &self,
         asked: &MembershipChangeRequest,
-        planned: Option<MapEpoch>,
+        planned: Option<SlotMapEpoch>,
         deadline: Instant,
     ) -> Result<(MembershipRequest, PlacementPlan), MembershipChangeError> {
         if self.ctx.directory.member().is_none() {
@@ -259,7 +259,7 @@ fn why_not_allowed(map: &ClusterMap, request: &MembershipRequest) -> String {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct DuplicateChangeMatch {
     why: String,
-    operation: Option<OperationId>,
+    operation: Option<MembershipOperationId>,
 }
 
 /// Detects from the map alone that a request is already done or under way.
@@ -337,8 +337,8 @@ fn node_replaced_by(map: &ClusterMap, heir: NodeId) -> Option<NodeId> {
 }
 
 /// Returns the operation that brought `node` in, by whatever address it was asked for.
-fn operation_that_added(map: &ClusterMap, node: NodeId) -> Option<OperationId> {
-    let brings = |record: &OperationRecord| {
+fn operation_that_added(map: &ClusterMap, node: NodeId) -> Option<MembershipOperationId> {
+    let brings = |record: &MembershipOperationRecord| {
         record.node == Some(node)
             && matches!(record.request, MembershipRequest::Add { .. } | MembershipRequest::Replace { .. })
     };
@@ -349,7 +349,7 @@ fn operation_that_added(map: &ClusterMap, node: NodeId) -> Option<OperationId> {
 fn latest_matching_operation<'a>(
     map: &'a ClusterMap,
     asked: &MembershipChangeRequest,
-) -> Option<(OperationId, &'a OperationRecord)> {
+) -> Option<(MembershipOperationId, &'a MembershipOperationRecord)> {
     let mut operations = map.operations().iter().rev();
     let found = operations.find(|(_, record)| is_same_request(asked, &record.request));
     found.map(|(operation, record)| (*operation, record))

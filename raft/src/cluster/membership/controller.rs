@@ -16,17 +16,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{LeaderTerm, LogTime, MapEpoch, NodeId};
-use steadfast_state::entry::membership::{MapDecision, MembershipRequest};
+use steadfast_codec::types::{LeaderTerm, LogTime, NodeId, SlotMapEpoch};
+use steadfast_state::entry::membership::{ClusterMapDecision, MembershipRequest};
 use steadfast_state::entry::meta::MetaCommand;
-use steadfast_state::machine::meta::{ClusterMap, NodePhase, OperationRecord};
+use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::MembershipManager;
 use crate::cluster::placement::policy;
 use crate::replica::Shard;
 use crate::sys::net::PeerAddress;
-use crate::transport::bootstrap::{BootstrapClaim, ClaimResponse};
+use crate::transport::bootstrap::{BootstrapClaim, BootstrapClaimResponse};
 use crate::transport::frame::PeerRequestKind;
 
 /// How often the map is checked while there is work.
@@ -89,11 +89,11 @@ impl MembershipController<'_> {
                 let first = *asked.entry(*node).or_insert_with(Instant::now);
                 let address = PeerAddress(record.addresses.peer.clone());
                 match self.claim_joining_node(map, *node, &address).await {
-                    Ok(ClaimResponse::Done) => {
+                    Ok(BootstrapClaimResponse::Done) => {
                         let joined = MetaCommand::Joined { node: *node };
                         self.propose_and_wait(joined).await;
                     }
-                    Ok(ClaimResponse::InOtherCluster(why) | ClaimResponse::Refused(why)) => {
+                    Ok(BootstrapClaimResponse::InOtherCluster(why) | BootstrapClaimResponse::Refused(why)) => {
                         self.reject_node(*node, format!("{address} cannot be {node}: {why}")).await;
                     }
                     Err(why) if limits::NEW_NODE_TIMEOUT <= first.elapsed() => {
@@ -111,7 +111,7 @@ impl MembershipController<'_> {
         map: &ClusterMap,
         node: NodeId,
         at: &PeerAddress,
-    ) -> Result<ClaimResponse, String> {
+    ) -> Result<BootstrapClaimResponse, String> {
         let is_known = |it: &NodeId, phase: NodePhase| *it == node || phase != NodePhase::Joining;
         let nodes = map.nodes().iter().filter(|(it, record)| is_known(it, record.phase));
         let nodes = nodes.map(|(it, record)| (*it, PeerAddress(record.addresses.peer.clone())));
@@ -128,7 +128,7 @@ impl MembershipController<'_> {
         let about = running.filter(|(_, it)| it.node == Some(node) && it.ended.is_none());
         for (operation, _) in about {
             let why = truncate_to_map_limit(why.clone());
-            let decision = MapDecision::End { operation: *operation, failed: Some(why) };
+            let decision = ClusterMapDecision::End { operation: *operation, failed: Some(why) };
             // The node itself is forgotten next: nobody waits for it any more.
             self.propose_decision(self.membership.ctx.routing_table().version(), decision).await;
         }
@@ -166,7 +166,7 @@ impl MembershipController<'_> {
         }
     }
 
-    fn next_decision(&self, map: &ClusterMap) -> Option<MapDecision> {
+    fn next_decision(&self, map: &ClusterMap) -> Option<ClusterMapDecision> {
         let cluster_state = self.membership.monitor.placement_observations();
         let next = policy::next_placement_step(map, &cluster_state);
         for stuck in &next.blocked {
@@ -190,7 +190,7 @@ impl MembershipController<'_> {
     }
 
     /// Finds a change whose target node is silent, full or leaving.
-    fn change_to_cancel(&self, map: &ClusterMap) -> Option<MapDecision> {
+    fn change_to_cancel(&self, map: &ClusterMap) -> Option<ClusterMapDecision> {
         let leaves = |node: NodeId| {
             let phase = map.nodes().get(&node).map(|record| record.phase);
             phase.is_none_or(|phase| matches!(phase, NodePhase::Leaving { .. }))
@@ -202,7 +202,7 @@ impl MembershipController<'_> {
                 // One whose disk is full answers, and takes nothing.
                 leaves(node) || self.is_unresponsive(node) || self.membership.leaders.is_peer_disk_full(node)
             });
-            (lost && !change.is_rolling_back).then_some(MapDecision::RollBack { shard: *shard })
+            (lost && !change.is_rolling_back).then_some(ClusterMapDecision::RollBack { shard: *shard })
         })
     }
 
@@ -215,12 +215,16 @@ impl MembershipController<'_> {
         heard_ms.is_none_or(|ms| limits::NEW_NODE_TIMEOUT <= Duration::from_millis(ms))
     }
 
-    fn find_finished_operation(&self, map: &ClusterMap, is_settled: impl Fn(NodeId) -> bool) -> Option<MapDecision> {
+    fn find_finished_operation(
+        &self,
+        map: &ClusterMap,
+        is_settled: impl Fn(NodeId) -> bool,
+    ) -> Option<ClusterMapDecision> {
         let running = map.operations().iter().filter(|(_, it)| it.ended.is_none());
         running.into_iter().find_map(|(operation, record)| {
             let leads = |node| self.may_still_lead(node, record.started_at);
             let failed = operation_outcome(map, record, &is_settled, leads)?;
-            Some(MapDecision::End { operation: *operation, failed })
+            Some(ClusterMapDecision::End { operation: *operation, failed })
         })
     }
 
@@ -237,7 +241,7 @@ impl MembershipController<'_> {
     }
 
     /// Proposes a decision. Returns whether it took effect.
-    async fn propose_decision(&self, at: MapEpoch, decision: MapDecision) -> bool {
+    async fn propose_decision(&self, at: SlotMapEpoch, decision: ClusterMapDecision) -> bool {
         self.propose_and_wait(MetaCommand::Decide { at, decision: Box::new(decision) }).await
     }
 
@@ -255,7 +259,7 @@ impl MembershipController<'_> {
 }
 
 /// Finds a node to remove from the map: it has left, or its join was abandoned.
-fn node_to_forget(map: &ClusterMap) -> Option<MapDecision> {
+fn node_to_forget(map: &ClusterMap) -> Option<ClusterMapDecision> {
     let is_awaited = |node: &NodeId| map.operations().values().any(|it| it.node == Some(*node) && it.ended.is_none());
     map.nodes().iter().find_map(|(node, record)| {
         let is_left = match record.phase {
@@ -263,7 +267,7 @@ fn node_to_forget(map: &ClusterMap) -> Option<MapDecision> {
             NodePhase::Leaving { .. } => true,
             NodePhase::Active | NodePhase::Draining => false,
         };
-        let forget = MapDecision::RemoveNode { node: *node };
+        let forget = ClusterMapDecision::RemoveNode { node: *node };
         let command = MetaCommand::Decide { at: map.version(), decision: Box::new(forget.clone()) };
         (is_left && map.preview(&command).is_some()).then_some(forget)
     })
@@ -272,7 +276,7 @@ fn node_to_forget(map: &ClusterMap) -> Option<MapDecision> {
 /// Returns an operation's outcome once it has ended: `Some(None)` for success, or why it failed.
 fn operation_outcome(
     map: &ClusterMap,
-    operation: &OperationRecord,
+    operation: &MembershipOperationRecord,
     is_settled: impl Fn(NodeId) -> bool,
     leads: impl Fn(NodeId) -> bool,
 ) -> Option<Option<String>> {
@@ -319,13 +323,13 @@ mod tests {
         let newcomer = map.nodes().keys().find(|node| !nodes.contains(node));
         let newcomer = *newcomer.expect("it has three of four");
         nodes[2] = newcomer;
-        let decision = Box::new(MapDecision::Place { shard, nodes });
+        let decision = Box::new(ClusterMapDecision::Place { shard, nodes });
         let place = MetaCommand::Decide { at: map.version(), decision };
         (map.preview(&place).expect("it may go there"), newcomer)
     }
 
     #[test]
-    fn move_to_a_full_disk_is_rolled_back_once() {
+    fn replica_move_to_a_full_disk_is_rolled_back_once() {
         with_hosts(4, |hosts, _fabric| async move {
             let deadline = Instant::now() + Duration::from_secs(10);
             let founded = hosts[0].node.init_cluster(bootstrap_request(&[0, 1, 2, 3]), deadline).await;
@@ -346,7 +350,7 @@ mod tests {
             let (map, newcomer) = map_with_move_to_new_node(membership.ctx.routing_table().cluster_map());
             assert_eq!(leader.change_to_cancel(&map), None, "it has room");
             membership.leaders.record_peer_status(newcomer, LeaderEligibility::DiskFull, &[]);
-            let take_back = MapDecision::RollBack { shard: ShardId(1) };
+            let take_back = ClusterMapDecision::RollBack { shard: ShardId(1) };
             assert_eq!(leader.change_to_cancel(&map), Some(take_back.clone()));
             let decided = MetaCommand::Decide { at: map.version(), decision: Box::new(take_back) };
             let after = map.preview(&decided).expect("nobody has voted yet");

@@ -29,8 +29,8 @@ use std::time::Duration;
 use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, ReplicaId, ReplicaRole, ShardId};
 use steadfast_state::entry::LogCommand;
-use steadfast_state::entry::membership::MapDecision;
-use steadfast_state::entry::meta::{GroupPhase, MetaCommand, ShardRecord};
+use steadfast_state::entry::membership::ClusterMapDecision;
+use steadfast_state::entry::meta::{GroupCreationPhase, MetaCommand, ShardRecord};
 use steadfast_state::machine::meta::{ClusterMap, NodePhase};
 use tokio::time::Instant;
 
@@ -39,7 +39,7 @@ use crate::node::api::ForwardingMode;
 use crate::node::context::RoutingTable;
 use crate::replica::Shard;
 use crate::replica::membership::{EffectiveMembership, MembershipStepResult, TargetMembership};
-use crate::routing::write::ShardChangeRequest;
+use crate::routing::write::ShardAdminCommandRequest;
 
 const STEP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const ACTIVATION_INTERVAL: Duration = Duration::from_millis(500);
@@ -64,7 +64,7 @@ pub(super) async fn activate_group(membership: &MembershipManager, shard: &Shard
 }
 
 fn record_if_creating(table: &RoutingTable, group: GroupId) -> Option<&ShardRecord> {
-    table.group_record(group).filter(|record| record.phase == GroupPhase::Creating)
+    table.group_record(group).filter(|record| record.phase == GroupCreationPhase::Creating)
 }
 
 /// Reconciles a shard's members with the map whenever this replica leads.
@@ -119,7 +119,7 @@ impl MembershipManager {
         if shard.role() == ReplicaRole::Leader {
             let (slots, epoch) = (record.slots.clone(), record.epoch);
             let own = LogCommand::OwnSlots { slots, epoch };
-            let own = ShardChangeRequest { shard: record.group.shard, command: own };
+            let own = ShardAdminCommandRequest { shard: record.group.shard, command: own };
             self.router.serve(&own, ForwardingMode::Proxy, deadline).await.map_err(|error| error.to_string())?;
             let activate = MetaCommand::Activate { group: record.group, epoch };
             let activated = self.router.change_map(activate, deadline).await;
@@ -163,7 +163,7 @@ impl MembershipManager {
     async fn roll_back_change(&self, shard: &Shard, silent: ReplicaId) {
         tracing::warn!(group = %shard.group(), %silent, "the membership change was abandoned");
         let (at, shard) = (self.ctx.routing_table().version(), shard.group().shard);
-        let decision = Box::new(MapDecision::RollBack { shard });
+        let decision = Box::new(ClusterMapDecision::RollBack { shard });
         let deadline = Instant::now() + limits::WRITE_TIMEOUT_DEFAULT;
         // If another decision came first, this is retried while the silence lasts.
         drop(self.router.change_map(MetaCommand::Decide { at, decision }, deadline).await);

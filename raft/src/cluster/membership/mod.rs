@@ -56,7 +56,7 @@ pub(crate) struct MembershipManager {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ReleaseClaimError {
+pub(crate) enum BootstrapUnclaimError {
     /// It never will be.
     #[error("the cluster is already bootstrapped; a claim can no longer be released")]
     Bootstrapped,
@@ -131,19 +131,19 @@ impl MembershipManager {
     }
 
     /// Gives up the claim of `cluster`, unless Raft has made any state under it.
-    pub(crate) async fn release_claim(self: &Arc<Self>, cluster: ClusterId) -> Result<(), ReleaseClaimError> {
+    pub(crate) async fn release_claim(self: &Arc<Self>, cluster: ClusterId) -> Result<(), BootstrapUnclaimError> {
         let mut joined = self.joined.lock().await;
         if self.ctx.directory.member().is_none_or(|member| member.cluster != cluster) {
             return Ok(());
         }
         if self.ctx.directory.has_raft_state() {
-            return Err(ReleaseClaimError::Bootstrapped);
+            return Err(BootstrapUnclaimError::Bootstrapped);
         }
         self.leave_abandoned_cluster(&mut joined).await;
         // The replica may have voted, or been given entries, until it had stopped.
         if self.ctx.directory.has_raft_state() {
             return match self.join_locked(&mut joined).await {
-                Ok(()) => Err(ReleaseClaimError::Bootstrapped),
+                Ok(()) => Err(BootstrapUnclaimError::Bootstrapped),
                 Err(why) => Err(self.fail_release(format!(
                     "the replica of the meta shard has voted, was closed for a release, and cannot \
                      be opened again: {why}"
@@ -155,9 +155,9 @@ impl MembershipManager {
     }
 
     /// Fails the node, because it no longer knows whether it is claimed.
-    fn fail_release(&self, why: String) -> ReleaseClaimError {
+    fn fail_release(&self, why: String) -> BootstrapUnclaimError {
         self.ctx.tasks.fail(why.clone());
-        ReleaseClaimError::Unknown(why)
+        BootstrapUnclaimError::Unknown(why)
     }
 
     /// Returns the data replicas that the map assigns to this node.

@@ -1,8 +1,8 @@
 //! The progress of operators' requests, as any node can tell from the map and its peers' reports.
 
-use steadfast_codec::types::{NodeId, OperationId};
+use steadfast_codec::types::{MembershipOperationId, NodeId};
 use steadfast_state::entry::membership::MembershipRequest;
-use steadfast_state::machine::meta::{ClusterMap, NodePhase, OperationRecord};
+use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase};
 
 use super::MembershipManager;
 use crate::cluster::placement::plan::{self};
@@ -10,9 +10,9 @@ use crate::cluster::placement::policy;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MembershipOperationProgress {
-    pub operation: OperationId,
+    pub operation: MembershipOperationId,
     /// What the map knows of it.
-    pub record: OperationRecord,
+    pub record: MembershipOperationRecord,
     /// Changes of shards' members that are still to come, over all operations. 0 once it has ended.
     pub changes_left: usize,
     /// Bytes that new replicas are still to be sent, over all operations.
@@ -36,7 +36,7 @@ impl MembershipManager {
     pub(crate) fn operation_progress(
         &self,
         map: &ClusterMap,
-        operation: OperationId,
+        operation: MembershipOperationId,
     ) -> Option<MembershipOperationProgress> {
         let record = map.operations().get(&operation)?;
         Some(self.build_progress(map, operation, record, &self.remaining_work(map, [record])))
@@ -46,7 +46,7 @@ impl MembershipManager {
     pub(crate) fn remaining_work<'a>(
         &self,
         map: &ClusterMap,
-        operations: impl IntoIterator<Item = &'a OperationRecord>,
+        operations: impl IntoIterator<Item = &'a MembershipOperationRecord>,
     ) -> RemainingPlacementWork {
         if operations.into_iter().all(|record| record.ended.is_some()) {
             return RemainingPlacementWork::default();
@@ -68,8 +68,8 @@ impl MembershipManager {
     pub(crate) fn build_progress(
         &self,
         map: &ClusterMap,
-        operation: OperationId,
-        record: &OperationRecord,
+        operation: MembershipOperationId,
+        record: &MembershipOperationRecord,
         ahead: &RemainingPlacementWork,
     ) -> MembershipOperationProgress {
         let drained = if let MembershipRequest::Drain { node } = record.request { Some(node) } else { None };

@@ -6,7 +6,7 @@
 //!                 then Release{0.2} --> the map: entries and snapshots may hold what came with 0.2
 //! ```
 //!
-//! The note is in the [identity](crate::node::test_dir::identity), which every build reads before it changes anything.
+//! The note is in the [identity](crate::node::directory::identity), which every build reads before it changes anything.
 //! It comes before the first byte that an earlier release cannot read; and it stays where the map is never told, for a
 //! leader that ended in between: then the next one does both again.
 

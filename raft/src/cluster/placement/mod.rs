@@ -23,13 +23,13 @@
 use std::ops::RangeInclusive;
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{GroupId, MapEpoch, NodeId, ReplicaId, ShardId, Slot};
-use steadfast_state::entry::meta::{GroupPhase, ShardRecord};
+use steadfast_codec::types::{GroupId, NodeId, ReplicaId, ShardId, Slot, SlotMapEpoch};
+use steadfast_state::entry::meta::{GroupCreationPhase, ShardRecord};
 
 pub mod plan;
 pub(crate) mod policy;
 
-pub(crate) const FIRST_EPOCH: MapEpoch = MapEpoch(1);
+pub(crate) const FIRST_EPOCH: SlotMapEpoch = SlotMapEpoch(1);
 /// The counter of the first replicas of every node.
 pub(crate) const FIRST_COUNTER: u32 = 1;
 
@@ -45,7 +45,7 @@ pub(crate) fn initial_placement(nodes: &[NodeId], shards: u32, replicas: usize) 
     let record = |(order, shard): (Vec<usize>, u32)| ShardRecord {
         group: GroupId::first_attempt(ShardId(shard)),
         // The meta shard serves, or the map would not be there.
-        phase: if shard == ShardId::META.0 { GroupPhase::Active } else { GroupPhase::Creating },
+        phase: if shard == ShardId::META.0 { GroupCreationPhase::Active } else { GroupCreationPhase::Creating },
         replicas: order.iter().map(|&at| ReplicaId::new(nodes[at], FIRST_COUNTER)).collect(),
         slots: match shard.checked_sub(1) {
             None => Vec::new(),

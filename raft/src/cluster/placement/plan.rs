@@ -1,8 +1,8 @@
 //! Dry runs: the policy is run to its end on a copy of the map, as if each change were instant.
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{MapEpoch, NodeId, ReplicaId, ShardId};
-use steadfast_state::entry::membership::{MapDecision, MembershipRequest, PendingMembershipChange};
+use steadfast_codec::types::{NodeId, ReplicaId, ShardId, SlotMapEpoch};
+use steadfast_state::entry::membership::{ClusterMapDecision, MembershipRequest, PendingMembershipChange};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::machine::meta::{ClusterMap, NodePhase, NodeRecord};
 
@@ -11,11 +11,11 @@ use super::policy::{self, BlockedReplicaMove, PlacementObservations};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlacementPlan {
     /// The version of the map that it was made on. It is void on any other.
-    pub map_version: MapEpoch,
+    pub map_version: SlotMapEpoch,
     /// The changes of shards' members, in the order in which they would begin.
     pub changes: Vec<PlannedReplicaMove>,
     /// The shards that block the request, with reasons. Empty: it is allowed.
-    pub blocked: Vec<BlockingShard>,
+    pub blocked: Vec<PlacementBlockingShard>,
     /// Non-blocking problems.
     pub warnings: Vec<String>,
 }
@@ -36,7 +36,7 @@ pub struct PlannedReplicaMove {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BlockingShard {
+pub struct PlacementBlockingShard {
     pub shard: ShardId,
     /// Why, and what would help.
     pub why: String,
@@ -49,7 +49,7 @@ pub(crate) fn plan_request(
     request: &MembershipRequest,
     cluster_state: &PlacementObservations,
 ) -> Option<PlacementPlan> {
-    let begin = MapDecision::Begin { request: request.clone(), requested_by: String::new(), history_max: 0 };
+    let begin = ClusterMapDecision::Begin { request: request.clone(), requested_by: String::new(), history_max: 0 };
     let mut after = apply_decision(map, begin)?;
     let mut cluster_state = cluster_state.clone();
     if let MembershipRequest::Add { .. } | MembershipRequest::Replace { .. } = request {
@@ -60,13 +60,14 @@ pub(crate) fn plan_request(
     if after.is_paused() {
         // What is wrong once placement goes on is wrong now.
         let request = MembershipRequest::Resume;
-        after = apply_decision(&after, MapDecision::Begin { request, requested_by: String::new(), history_max: 0 })?;
+        after =
+            apply_decision(&after, ClusterMapDecision::Begin { request, requested_by: String::new(), history_max: 0 })?;
     }
     let is_drain = matches!(request, MembershipRequest::Drain { .. });
     let unled = if is_drain { shards_without_eligible_leader(&after, &cluster_state) } else { Vec::new() };
     let (mut changes, stuck) = run_policy_to_completion(after, &cluster_state);
     let blocked = stuck.into_iter().chain(unled);
-    let blocked = blocked.map(|BlockedReplicaMove { shard, why, needs_another_node }| BlockingShard {
+    let blocked = blocked.map(|BlockedReplicaMove { shard, why, needs_another_node }| PlacementBlockingShard {
         shard,
         why,
         needs_another_node,
@@ -213,7 +214,7 @@ fn run_policy_to_completion(
     for _ in 0..limits::PLAN_STEPS_MAX {
         let next = policy::next_placement_step(&map, cluster_state);
         let Some(decision) = next.decision else { return (changes, next.blocked) };
-        if let MapDecision::Place { shard, nodes } = &decision {
+        if let ClusterMapDecision::Place { shard, nodes } = &decision {
             let record = &map.shards()[shard];
             let from: Vec<_> = record.replicas.iter().map(|replica| replica.node()).collect();
             if nodes.iter().any(|node| !from.contains(node)) || nodes.len() != from.len() {
@@ -225,7 +226,7 @@ fn run_policy_to_completion(
     (changes, Vec::new())
 }
 
-fn apply_decision(map: &ClusterMap, decision: MapDecision) -> Option<ClusterMap> {
+fn apply_decision(map: &ClusterMap, decision: ClusterMapDecision) -> Option<ClusterMap> {
     map.preview(&MetaCommand::Decide { at: map.version(), decision: Box::new(decision) })
 }
 

@@ -29,8 +29,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use steadfast_codec::limits::{self, SNAPSHOTS_KEPT};
 use steadfast_codec::types::{NodeId, ReplicaId, ShardId};
-use steadfast_state::entry::membership::MapDecision;
-use steadfast_state::entry::meta::GroupPhase;
+use steadfast_state::entry::membership::ClusterMapDecision;
+use steadfast_state::entry::meta::GroupCreationPhase;
 use steadfast_state::machine::meta::{ClusterMap, NodePhase};
 
 /// Voters of the meta shard where there are nodes enough.
@@ -40,7 +40,7 @@ const REPLICAS_MIN: usize = limits::REPLICAS_MIN as usize;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PlacementStep {
-    pub(crate) decision: Option<MapDecision>,
+    pub(crate) decision: Option<ClusterMapDecision>,
     /// What should be done and cannot be.
     pub(crate) blocked: Vec<BlockedReplicaMove>,
 }
@@ -73,7 +73,7 @@ impl PlacementObservations {
 }
 
 pub(crate) fn next_placement_step(map: &ClusterMap, cluster_state: &PlacementObservations) -> PlacementStep {
-    let founding = map.shards().values().any(|record| record.phase == GroupPhase::Creating);
+    let founding = map.shards().values().any(|record| record.phase == GroupCreationPhase::Creating);
     if map.is_paused() || founding {
         return PlacementStep::default();
     }
@@ -213,7 +213,7 @@ impl<'a> PlacementView<'a> {
         shards.filter(|(shard, _)| *shard != ShardId::META && !self.is_changing(*shard))
     }
 
-    fn adjust_meta_voters(&self, stuck: &mut Vec<BlockedReplicaMove>) -> Option<MapDecision> {
+    fn adjust_meta_voters(&self, stuck: &mut Vec<BlockedReplicaMove>) -> Option<ClusterMapDecision> {
         let shard = ShardId::META;
         let old = self.target_nodes.get(&shard).filter(|_| !self.is_changing(shard))?;
         let active = self.active_node_count();
@@ -245,7 +245,7 @@ impl<'a> PlacementView<'a> {
         self.place_or_record_block(shard, old, new, stuck)
     }
 
-    fn evacuate_leaving_nodes(&self, stuck: &mut Vec<BlockedReplicaMove>) -> Option<MapDecision> {
+    fn evacuate_leaving_nodes(&self, stuck: &mut Vec<BlockedReplicaMove>) -> Option<ClusterMapDecision> {
         for (shard, old) in self.data_shards() {
             let Some(at) = old.iter().position(|node| self.is_leaving(*node)) else { continue };
             let replacement = match self.phase(old[at]) {
@@ -281,7 +281,7 @@ impl<'a> PlacementView<'a> {
         None
     }
 
-    fn add_missing_replicas(&self) -> Option<MapDecision> {
+    fn add_missing_replicas(&self) -> Option<ClusterMapDecision> {
         let few = self.data_shards().filter(|(_, old)| old.len() < REPLICAS_MIN);
         few.into_iter().find_map(|(shard, old)| {
             let mut new = old.clone();
@@ -292,7 +292,7 @@ impl<'a> PlacementView<'a> {
         })
     }
 
-    fn spread_over_zones(&self) -> Option<MapDecision> {
+    fn spread_over_zones(&self) -> Option<ClusterMapDecision> {
         let mut shards = self.target_nodes.iter().filter(|(shard, _)| !self.is_changing(**shard));
         shards.find_map(|(&shard, old)| {
             // The last of those that share a zone goes: the first are those that should lead.
@@ -306,7 +306,7 @@ impl<'a> PlacementView<'a> {
         })
     }
 
-    fn balance_replicas(&self) -> Option<MapDecision> {
+    fn balance_replicas(&self) -> Option<ClusterMapDecision> {
         let mut takers: Vec<NodeId> = self.eligible_targets().collect();
         takers.sort_by_key(|node| self.replica_counts[node]);
         for from in takers.iter().rev() {
@@ -338,7 +338,7 @@ impl<'a> PlacementView<'a> {
 
     /// Evens out preferred leaders that differ by two, if necessary along a chain of shards from
     /// the busiest node to an idle one. The last shard of the chain moves first.
-    fn balance_preferred_leaders(&self) -> Option<MapDecision> {
+    fn balance_preferred_leaders(&self) -> Option<ClusterMapDecision> {
         let active = self.map.nodes().keys().copied().filter(|node| self.is_active(*node));
         let mut leads: BTreeMap<NodeId, usize> = active.map(|node| (node, 0)).collect();
         for first in self.target_nodes.values().filter_map(|nodes| nodes.first()) {
@@ -360,7 +360,7 @@ impl<'a> PlacementView<'a> {
                     if leads[to] + 1 < *count {
                         let others = nodes.iter().filter(|node| *node != to);
                         let nodes = [to].into_iter().chain(others).copied().collect();
-                        return Some(MapDecision::Place { shard: *shard, nodes });
+                        return Some(ClusterMapDecision::Place { shard: *shard, nodes });
                     }
                     next.push_back(*to);
                 }
@@ -375,7 +375,7 @@ impl<'a> PlacementView<'a> {
         old: &[NodeId],
         new: Vec<NodeId>,
         stuck: &mut Vec<BlockedReplicaMove>,
-    ) -> Option<MapDecision> {
+    ) -> Option<ClusterMapDecision> {
         if new == old {
             return None;
         }
@@ -383,10 +383,10 @@ impl<'a> PlacementView<'a> {
             stuck.push(BlockedReplicaMove { shard, why, needs_another_node: false });
             return None;
         }
-        Some(MapDecision::Place { shard, nodes: new })
+        Some(ClusterMapDecision::Place { shard, nodes: new })
     }
 
-    fn place_if_safe(&self, shard: ShardId, old: &[NodeId], new: Vec<NodeId>) -> Option<MapDecision> {
+    fn place_if_safe(&self, shard: ShardId, old: &[NodeId], new: Vec<NodeId>) -> Option<ClusterMapDecision> {
         self.place_or_record_block(shard, old, new, &mut Vec::new())
     }
 }

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use steadfast_codec::limits;
 use steadfast_codec::types::{ClusterId, NodeId, ReplicaId, ShardId};
-use steadfast_state::entry::membership::{MapDecision, MembershipRequest, NodeAddresses};
-use steadfast_state::entry::meta::{GroupPhase, InitialClusterMap, MetaCommand};
+use steadfast_state::entry::membership::{ClusterMapDecision, MembershipRequest, NodeAddresses};
+use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand};
 use steadfast_state::machine::meta::{ClusterMap, NodePhase};
 
 use super::plan::{self, PlacementPlan};
@@ -30,7 +30,7 @@ fn max_minus_min(counts: &[usize]) -> usize {
 }
 
 #[test]
-fn leaders_stay_balanced_whichever_node_is_down() {
+fn placement_keeps_leaders_balanced_whichever_node_is_down() {
     for nodes in 3..=9 {
         for (shards, replicas) in (1..=64).flat_map(|it| [(it, 3), (it, 5)]) {
             if nodes < replicas {
@@ -98,7 +98,7 @@ impl PlacementTestCluster {
     fn new(nodes: u32, shards: u32) -> Self {
         let nodes: Vec<NodeId> = (1..=nodes).map(NodeId).collect();
         let mut records = initial_placement(&nodes, shards, nodes.len().min(3));
-        records.iter_mut().for_each(|record| record.phase = GroupPhase::Active);
+        records.iter_mut().for_each(|record| record.phase = GroupCreationPhase::Active);
         let first = InitialClusterMap {
             cluster: ClusterId(7),
             nodes: nodes.iter().map(|node| (*node, node_addresses(node.0))).collect(),
@@ -116,7 +116,7 @@ impl PlacementTestCluster {
         changed
     }
 
-    fn apply_decision(&mut self, decision: MapDecision) -> bool {
+    fn apply_decision(&mut self, decision: ClusterMapDecision) -> bool {
         let (at, decision) = (self.map.version(), Box::new(decision));
         self.apply_command(&MetaCommand::Decide { at, decision })
     }
@@ -126,7 +126,7 @@ impl PlacementTestCluster {
         let plan = plan::plan_request(&self.map, &request, &self.up)?;
         if plan.blocked.is_empty() {
             let begun =
-                self.apply_decision(MapDecision::Begin { request, requested_by: "test".into(), history_max: 9 });
+                self.apply_decision(ClusterMapDecision::Begin { request, requested_by: "test".into(), history_max: 9 });
             assert!(begun, "what can be planned can begin");
         }
         Some(plan)
@@ -165,7 +165,7 @@ impl PlacementTestCluster {
 
     fn remove_departed_nodes(&mut self) {
         for node in self.map.nodes().keys().copied().collect::<Vec<_>>() {
-            self.apply_decision(MapDecision::RemoveNode { node });
+            self.apply_decision(ClusterMapDecision::RemoveNode { node });
         }
     }
 
@@ -215,7 +215,7 @@ fn new_cluster_needs_no_placement_changes() {
 }
 
 #[test]
-fn cluster_stays_balanced_as_it_grows_and_shrinks() {
+fn placement_stays_balanced_as_nodes_are_added_and_removed() {
     for shards in [1, 6, 20] {
         let mut cluster = PlacementTestCluster::new(3, shards);
         for count in 4..=7 {
@@ -408,7 +408,7 @@ fn paused_placement_moves_nothing_until_resumed() {
 }
 
 #[test]
-fn resume_is_allowed_even_while_moves_are_blocked() {
+fn placement_can_be_resumed_even_while_moves_are_blocked() {
     let mut cluster = PlacementTestCluster::new(4, 6);
     cluster.run_until_stable();
     assert_eq!(cluster.plan_and_begin(MembershipRequest::Remove { node: NodeId(4) }).expect("it is there").blocked, []);

@@ -23,7 +23,7 @@ const RESOLVED_CHECKS_MIN: u32 = 30;
 const NAMED_SHARDS_MAX: usize = 12;
 
 #[derive(Clone, Debug, Default)]
-struct AlertObservation {
+struct AlertInputs {
     /// The peers, and why each that is missing cannot be reached.
     peers: BTreeMap<NodeId, Option<String>>,
     /// Who votes in the shards that have a replica here: one set, or two while the members change.
@@ -86,7 +86,7 @@ pub(crate) async fn run_alert_logger(monitor: Arc<StatusMonitor>) {
 
 impl ActiveAlerts {
     /// Returns what has changed since the last observation.
-    fn update(&mut self, now: AlertObservation) -> Vec<AlertEvent> {
+    fn update(&mut self, now: AlertInputs) -> Vec<AlertEvent> {
         let mut events = Vec::new();
         self.missing.retain(|node, _| now.peers.contains_key(node));
         for (node, missing) in now.peers {
@@ -135,7 +135,7 @@ impl ActiveAlerts {
 }
 
 impl StatusMonitor {
-    fn observe_alert_conditions(&self) -> AlertObservation {
+    fn observe_alert_conditions(&self) -> AlertInputs {
         let peers = self.ctx.transport().peers().into_iter().map(|peer| {
             let why = || peer.unreachable_reason().map_or_else(|| "no answer".to_owned(), |it| it.why);
             (peer.node_id(), (!peer.is_connected()).then(why))
@@ -143,7 +143,7 @@ impl StatusMonitor {
         let voters = self.replicas.all().into_iter().map(|shard| (shard.group().shard, shard.voter_sets()));
         let is_disk_full = self.ctx.directory.wal().is_disk_full();
         let warnings = self.warnings();
-        AlertObservation { peers: peers.collect(), voters: voters.collect(), is_disk_full, warnings }
+        AlertInputs { peers: peers.collect(), voters: voters.collect(), is_disk_full, warnings }
     }
 }
 
@@ -222,14 +222,14 @@ pub(crate) async fn warn_of_high_latency(monitor: Arc<StatusMonitor>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::NodeSettings;
+    use crate::node::NodeTuning;
 
     /// Node 1 of three, which misses these peers. Shard 0 is everywhere, shard 1 at nodes 1 and 2 alone.
-    fn observation_missing(missing: &[u32]) -> AlertObservation {
+    fn observation_missing(missing: &[u32]) -> AlertInputs {
         let peer = |id: u32| (NodeId(id), missing.contains(&id).then(|| "refused".to_owned()));
         let all = [1, 2, 3].map(NodeId).to_vec();
         let voters = [(ShardId(0), vec![all.clone()]), (ShardId(1), vec![all[..2].to_vec()])];
-        AlertObservation { peers: [2, 3].map(peer).into(), voters: voters.into(), ..AlertObservation::default() }
+        AlertInputs { peers: [2, 3].map(peer).into(), voters: voters.into(), ..AlertInputs::default() }
     }
 
     fn shard_set<const N: usize>(ids: [u32; N]) -> AlertShardSet {
@@ -252,9 +252,9 @@ mod tests {
         assert_eq!(misses(&[2], 20), back);
         assert_eq!(misses(&[], 20), [AlertEvent::PeerBack(NodeId(2)), AlertEvent::MajorityBack(shard_set([1]))]);
         // One that leaves the cluster is not lost.
-        let gone = AlertObservation { peers: BTreeMap::new(), ..observation_missing(&[]) };
+        let gone = AlertInputs { peers: BTreeMap::new(), ..observation_missing(&[]) };
         assert_eq!(reported.update(gone), []);
-        let full = || AlertObservation { is_disk_full: true, ..observation_missing(&[]) };
+        let full = || AlertInputs { is_disk_full: true, ..observation_missing(&[]) };
         assert_eq!(reported.update(full()), [AlertEvent::DiskFull]);
         assert_eq!(reported.update(full()), []);
         assert_eq!(reported.update(observation_missing(&[])), [AlertEvent::DiskSpaceRecovered]);
@@ -287,8 +287,8 @@ mod tests {
     }
 
     #[test]
-    fn peer_is_reported_when_its_round_trip_nears_the_timeout() {
-        let timers = NodeSettings::default().timers();
+    fn alert_names_a_peer_whose_round_trip_nears_the_timeout() {
+        let timers = NodeTuning::default().timers();
         let (mut far, mut told) = (HighLatencyPeers::default(), Vec::new());
         for ms in [1, 100, 120, 121, 150, 400, 100, 150] {
             if far.record_round_trip(NodeId(2), Duration::from_millis(ms), timers) {

@@ -26,7 +26,7 @@ pub struct NodeCacheStats {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyRanking {
+pub enum TopKeysMetric {
     /// Accounted bytes.
     Bytes,
     /// Recent use count, where tracked.
@@ -45,7 +45,7 @@ pub struct RankedKey {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RemovedKeyCounts {
+pub struct EvictedExpiredCounts {
     pub evicted: u64,
     pub expired: u64,
 }

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_evictions_during_a_recent_import_are_reported() {
+    async fn eviction_warning_appears_only_for_a_recent_import() {
         let mut imports = ImportEvictionTracker::default();
         assert_eq!(imports.update(50), 0, "no import runs");
         imports.running = 1;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, NodeId, ReplicaId, ReplicaRole, ShardId};
 use steadfast_state::entry::membership::NodeAddresses;
-use steadfast_state::entry::meta::{GroupPhase, ShardRecord};
+use steadfast_state::entry::meta::{GroupCreationPhase, ShardRecord};
 
 use self::health::ImportEvictionTracker;
 use self::reports::PeerReports;
@@ -57,10 +57,9 @@ impl StatusMonitor {
             return Some("it has not received the cluster map yet".into());
         }
         // Not the replicas that are being moved here: no quorum depends on them yet.
-        let needed =
-            table.cluster_map().shards().values().filter(|record| {
-                record.phase == GroupPhase::Active && record.replicas.iter().any(|it| it.node() == me)
-            });
+        let needed = table.cluster_map().shards().values().filter(|record| {
+            record.phase == GroupCreationPhase::Active && record.replicas.iter().any(|it| it.node() == me)
+        });
         let unserved = needed.clone().find_map(|record| self.why_shard_unavailable(record));
         let is_full = self.ctx.directory.wal().is_disk_full();
         unserved.or_else(|| is_full.then(|| DISK_FULL_REASON.into())).or_else(|| self.why_catching_up(needed))

@@ -14,7 +14,7 @@ use crate::cluster::placement::policy::PlacementObservations;
 use crate::node::api::{NodeReport, NodeStatus, ShardReport};
 use crate::node::{BUILD_VERSION, elapsed_ms};
 use crate::replica::Shard;
-use crate::transport::exchange::{NodeHealthReport, ReplicaReport, StatusExchange};
+use crate::transport::exchange::{NodeHealthReport, PeerStatusMessage, ReplicaReport};
 use crate::transport::peer::PeerHandle;
 use crate::transport::refusal::ConnectionRefusal;
 
@@ -33,8 +33,8 @@ struct ReceivedPeerReport {
 }
 
 impl PeerReports {
-    pub(crate) fn record_report(&self, node: NodeId, exchange: &StatusExchange) {
-        let StatusExchange { disk_free_bytes, disk_total_bytes, .. } = *exchange;
+    pub(crate) fn record_report(&self, node: NodeId, exchange: &PeerStatusMessage) {
+        let PeerStatusMessage { disk_free_bytes, disk_total_bytes, .. } = *exchange;
         let (received_at, replicas, health) = (Instant::now(), exchange.replicas.clone(), exchange.health.clone());
         let mut latest = self.lock();
         latest.insert(node, ReceivedPeerReport { received_at, disk_free_bytes, disk_total_bytes, replicas, health });
@@ -64,9 +64,9 @@ impl PeerReports {
 
 impl StatusMonitor {
     /// Makes this node's report for a peer.
-    pub(crate) fn build_status_exchange(&self) -> StatusExchange {
+    pub(crate) fn build_status_exchange(&self) -> PeerStatusMessage {
         let space = self.ctx.directory.disk_space();
-        StatusExchange {
+        PeerStatusMessage {
             disk_free_bytes: space.free_bytes,
             disk_total_bytes: space.total_bytes,
             replicas: self.replica_reports(),
@@ -81,7 +81,7 @@ impl StatusMonitor {
     pub(crate) fn receive_status_exchange(
         &self,
         node: NodeId,
-        exchange: &StatusExchange,
+        exchange: &PeerStatusMessage,
     ) -> Result<(), ConnectionRefusal> {
         self.ctx.directory.record_peer_exchange(node, exchange)?;
         // Log times first: with a majority of clocks, a shard without log time would take theirs.

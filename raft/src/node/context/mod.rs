@@ -16,7 +16,7 @@ use super::directory::DataDirectory;
 use super::{NodeConfig, NodeIo};
 use crate::sys::net::PeerAddress;
 use crate::sys::runtime::watch;
-use crate::transport::bootstrap::ClaimResponse;
+use crate::transport::bootstrap::BootstrapClaimResponse;
 use crate::transport::frame::PeerRequestKind;
 use crate::transport::{NonMemberRequestError, PeerTransport};
 
@@ -34,12 +34,12 @@ pub(crate) struct NodeContext {
     transport: OnceLock<PeerTransport>,
     /// Empty until the map is known.
     table: watch::FifoWatchSender<Arc<RoutingTable>>,
-    memory_refusal: Mutex<Option<MemoryRefusal>>,
+    memory_refusal: Mutex<Option<LastOutOfMemoryRefusal>>,
 }
 
 /// The circumstances in which this node last refused a write for lack of memory.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct MemoryRefusal {
+pub(crate) struct LastOutOfMemoryRefusal {
     pub(crate) at: Instant,
     pub(crate) state_bytes: u64,
     pub(crate) policy: EvictionPolicy,
@@ -86,11 +86,11 @@ impl NodeContext {
     /// Notes that a write was refused because the replicas hold `state_bytes`.
     pub(crate) fn record_memory_refusal(&self, state_bytes: u64) {
         let policy = self.routing_table().cluster_map().eviction_policy();
-        let refusal = MemoryRefusal { at: Instant::now(), state_bytes, policy };
+        let refusal = LastOutOfMemoryRefusal { at: Instant::now(), state_bytes, policy };
         *self.memory_refusal.lock().unwrap_or_else(PoisonError::into_inner) = Some(refusal);
     }
 
-    pub(crate) fn last_memory_refusal(&self) -> Option<MemoryRefusal> {
+    pub(crate) fn last_memory_refusal(&self) -> Option<LastOutOfMemoryRefusal> {
         *self.memory_refusal.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -109,13 +109,13 @@ impl NodeContext {
         address: &PeerAddress,
         kind: PeerRequestKind,
         body: Bytes,
-    ) -> Result<ClaimResponse, String> {
+    ) -> Result<BootstrapClaimResponse, String> {
         let asked = self.transport().request_non_member(address, kind, body);
         let response = tokio::time::timeout(limits::BOOTSTRAP_TIMEOUT, asked)
             .await
             .map_err(|_elapsed| format!("{address} did not respond in time"))?
             .map_err(|error: NonMemberRequestError| error.to_string())?;
-        ClaimResponse::decode(response).map_err(|error| format!("{address} sent an invalid response: {error}"))
+        BootstrapClaimResponse::decode(response).map_err(|error| format!("{address} sent an invalid response: {error}"))
     }
 
     /// Runs `work` even if the caller is cancelled, as by a broken connection. `None`: stopping.

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use steadfast_codec::limits;
-use steadfast_codec::types::{GroupId, MapEpoch, ReplicaId, ShardId, Slot};
+use steadfast_codec::types::{GroupId, ReplicaId, ShardId, Slot, SlotMapEpoch};
 use steadfast_state::entry::meta::ShardRecord;
 use steadfast_state::machine::meta::ClusterMap;
 
@@ -34,12 +34,12 @@ impl RoutingTable {
     }
 
     /// Returns the map's count of changes. 0: it is not known.
-    pub(crate) fn version(&self) -> MapEpoch {
+    pub(crate) fn version(&self) -> SlotMapEpoch {
         self.meta.version()
     }
 
     pub(crate) fn is_known(&self) -> bool {
-        self.version() != MapEpoch(0)
+        self.version() != SlotMapEpoch(0)
     }
 
     /// Returns the shard that should own `slot`, if the map is known.
@@ -76,7 +76,7 @@ mod tests {
     use steadfast_codec::types::{ClusterId, LogTime, NodeId};
     use steadfast_state::entry::membership::NodeAddresses;
     use steadfast_state::entry::meta::{InitialClusterMap, MetaCommand};
-    use steadfast_state::entry::{CommandEntry, LogCommand};
+    use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
     use steadfast_state::machine::ShardStateMachine;
 
     use super::*;
@@ -91,7 +91,7 @@ mod tests {
         };
         let commands = vec![LogCommand::Meta(MetaCommand::Bootstrap(first))];
         let mut state = ShardStateMachine::default();
-        state.apply(&CommandEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+        state.apply(&CommandBatchLogEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
         RoutingTable::from_map(Arc::clone(state.cluster_map()))
     }
 
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn replica_is_not_listed_under_another_attempt_or_counter() {
+    fn routing_table_does_not_list_another_incarnation_of_a_replica() {
         let table = table_with_shards(2);
         let group = GroupId::first_attempt(ShardId(1));
         let replica = ReplicaId::new(NodeId(1), 1);

@@ -29,7 +29,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use rand::{Rng, RngExt};
 use steadfast_codec::types::{BootNumber, ClusterId, DirectoryId, NodeId, ReleaseVersion};
-use steadfast_codec::{ByteSource, DecodeError, Encode, FieldFormat, MILLIS32};
+use steadfast_codec::{ByteSource, CustomFieldCodec, DecodeError, Encode, MILLIS32};
 
 use super::atomic_file::{AtomicFileError, AtomicFileFormat};
 use crate::node::build_release;
@@ -44,7 +44,7 @@ const FIRST_VERSION: u16 = 2;
 const DAMAGE_ADVICE: &str = "do not repair it: start a new node on an empty directory and replace this one";
 
 #[derive(Debug)]
-pub(crate) enum IdentityOnDisk {
+pub(crate) enum NewOrExistingIdentity {
     /// Call [`DirectoryIdentity::generate`], then [`DirectoryIdentity::persist_new`] once the log exists.
     New,
     /// Call [`DirectoryIdentity::record_boot`] before anything else.
@@ -69,7 +69,7 @@ struct IdentityFileContents {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ClaimOutcome {
+pub(crate) enum DirectoryClaimOutcome {
     /// It was taken, and is durable.
     New,
     AlreadyHeld,
@@ -100,15 +100,15 @@ impl From<io::Error> for DirectoryClaimError {
     }
 }
 
-pub(crate) fn read_identity(disk: Arc<dyn Disk>, path: PathBuf) -> Result<IdentityOnDisk, AtomicFileError> {
+pub(crate) fn read_identity(disk: Arc<dyn Disk>, path: PathBuf) -> Result<NewOrExistingIdentity, AtomicFileError> {
     let read = IDENTITY_FILE.read_versioned(FIRST_VERSION, &*disk, &path, DAMAGE_ADVICE)?;
-    let Some((version, body)) = read else { return Ok(IdentityOnDisk::New) };
+    let Some((version, body)) = read else { return Ok(NewOrExistingIdentity::New) };
     let (file, build) = (path.join(IDENTITY_FILE.name), build_release());
     match IdentityFileContents::decode(version, body) {
         Ok(IdentityFileContents { required_release: needed, .. }) if build < needed => {
             Err(AtomicFileError::NewerRelease { path: file, needed, build })
         }
-        Ok(contents) => Ok(IdentityOnDisk::Existing(Box::new(DirectoryIdentity { disk, path, contents }))),
+        Ok(contents) => Ok(NewOrExistingIdentity::Existing(Box::new(DirectoryIdentity { disk, path, contents }))),
         Err(malformed) => Err(AtomicFileError::Damaged { path: file, malformed, advice: DAMAGE_ADVICE }),
     }
 }
@@ -150,15 +150,18 @@ impl DirectoryIdentity {
     }
 
     /// Takes the claim, durably, if the node is free. Idempotent.
-    pub(crate) fn accept_claim(&mut self, claim: &BootstrapClaim) -> Result<ClaimOutcome, DirectoryClaimError> {
+    pub(crate) fn accept_claim(
+        &mut self,
+        claim: &BootstrapClaim,
+    ) -> Result<DirectoryClaimOutcome, DirectoryClaimError> {
         match &self.contents.claim {
-            Some(held) if held == claim || held.is_same_join(claim) => Ok(ClaimOutcome::AlreadyHeld),
+            Some(held) if held == claim || held.is_same_join(claim) => Ok(DirectoryClaimOutcome::AlreadyHeld),
             Some(held) => Err(already_claimed_error(held)),
             None => {
                 // The cluster may use all of this release by now.
                 let (claim, required_release) = (Some(claim.clone()), build_release());
                 self.persist_and_replace(IdentityFileContents { claim, required_release, ..self.contents.clone() })?;
-                Ok(ClaimOutcome::New)
+                Ok(DirectoryClaimOutcome::New)
             }
         }
     }
@@ -256,7 +259,7 @@ mod tests {
     use super::*;
     use crate::sys::disk::SimDisk;
     use crate::sys::net::PeerAddress;
-    use crate::transport::boots::{BootLookup, BootRecord};
+    use crate::transport::boots::{BootChainLookupResult, BootRecord};
 
     const DIRECTORY: &str = "/data";
     const LEASE: Duration = Duration::from_millis(600);
@@ -273,22 +276,22 @@ mod tests {
     }
 
     fn create_identity(disk: &Arc<SimDisk>, seed: u64) -> DirectoryIdentity {
-        assert!(matches!(read_from_disk(disk), Ok(IdentityOnDisk::New)));
+        assert!(matches!(read_from_disk(disk), Ok(NewOrExistingIdentity::New)));
         let random = &mut StdRng::seed_from_u64(seed);
         let identity = DirectoryIdentity::generate(Arc::<SimDisk>::clone(disk), test_dir(), LEASE, random);
         identity.persist_new().unwrap();
         identity
     }
 
-    fn read_from_disk(disk: &Arc<SimDisk>) -> Result<IdentityOnDisk, AtomicFileError> {
+    fn read_from_disk(disk: &Arc<SimDisk>) -> Result<NewOrExistingIdentity, AtomicFileError> {
         read_identity(Arc::<SimDisk>::clone(disk), test_dir())
     }
 
     #[track_caller]
     fn reopen_identity(disk: &Arc<SimDisk>) -> DirectoryIdentity {
         match read_from_disk(disk).unwrap() {
-            IdentityOnDisk::New => panic!("there is an identity"),
-            IdentityOnDisk::Existing(identity) => *identity,
+            NewOrExistingIdentity::New => panic!("there is an identity"),
+            NewOrExistingIdentity::Existing(identity) => *identity,
         }
     }
 
@@ -309,15 +312,15 @@ mod tests {
         disk.power_cut();
         let identity = reopen_identity(&disk);
         assert_eq!(identity.current_boot(), BootNumber(2));
-        assert_eq!(identity.boots().find_boot(start), BootLookup::Same);
+        assert_eq!(identity.boots().find_boot(start), BootChainLookupResult::Same);
         assert_eq!(
             identity.boots().find_boot(BootRecord { nonce: 0, ..identity.boots().last_boot() }),
-            BootLookup::OtherNonce
+            BootChainLookupResult::OtherNonce
         );
     }
 
     #[test]
-    fn longest_lease_is_remembered_until_it_expires() {
+    fn identity_file_keeps_the_longest_read_lease_until_it_expires() {
         let disk = sim_disk(7);
         create_identity(&disk, 1);
         let start = |lease| {
@@ -334,14 +337,14 @@ mod tests {
     }
 
     #[test]
-    fn only_one_claim_is_accepted_and_it_persists() {
+    fn node_accepts_only_one_bootstrap_claim_and_persists_it() {
         let disk = sim_disk(2);
         let mut identity = create_identity(&disk, 1);
         assert_eq!(identity.member(), None);
-        assert_eq!(identity.accept_claim(&test_claim(7, 2)).unwrap(), ClaimOutcome::New);
+        assert_eq!(identity.accept_claim(&test_claim(7, 2)).unwrap(), DirectoryClaimOutcome::New);
         disk.power_cut();
         let mut identity = reopen_identity(&disk);
-        assert_eq!(identity.accept_claim(&test_claim(7, 2)).unwrap(), ClaimOutcome::AlreadyHeld);
+        assert_eq!(identity.accept_claim(&test_claim(7, 2)).unwrap(), DirectoryClaimOutcome::AlreadyHeld);
         for other in [test_claim(8, 2), test_claim(7, 1), BootstrapClaim { nodes: Vec::new(), ..test_claim(7, 2) }] {
             let error = identity.accept_claim(&other).unwrap_err();
             assert!(matches!(error, DirectoryClaimError::AlreadyClaimed { .. }), "{error}");
@@ -357,8 +360,8 @@ mod tests {
         let mut identity = create_identity(&disk, 1);
         let joins = BootstrapClaim { shards: 0, replicas: 0, ..test_claim(7, 4) };
         let later = BootstrapClaim { nodes: joins.nodes[..1].to_vec(), ..joins.clone() };
-        assert_eq!(identity.accept_claim(&joins).unwrap(), ClaimOutcome::New);
-        assert_eq!(identity.accept_claim(&later).unwrap(), ClaimOutcome::AlreadyHeld);
+        assert_eq!(identity.accept_claim(&joins).unwrap(), DirectoryClaimOutcome::New);
+        assert_eq!(identity.accept_claim(&later).unwrap(), DirectoryClaimOutcome::AlreadyHeld);
         assert!(identity.accept_claim(&BootstrapClaim { node: NodeId(5), ..joins }).is_err());
         assert!(identity.accept_claim(&test_claim(7, 4)).is_err(), "nobody is founded with it");
     }
@@ -375,11 +378,11 @@ mod tests {
         disk.power_cut();
         let mut identity = reopen_identity(&disk);
         assert_eq!(identity.member(), None);
-        assert_eq!(identity.accept_claim(&test_claim(8, 1)).unwrap(), ClaimOutcome::New);
+        assert_eq!(identity.accept_claim(&test_claim(8, 1)).unwrap(), DirectoryClaimOutcome::New);
     }
 
     #[test]
-    fn crash_leaves_the_old_or_the_new_identity() {
+    fn crash_leaves_the_old_or_the_new_identity_file() {
         for seed in 0..200 {
             let disk = sim_disk(seed);
             let before = create_identity(&disk, 1);
@@ -396,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn claim_is_not_held_if_its_sync_fails() {
+    fn bootstrap_claim_is_not_held_if_its_fsync_fails() {
         let disk = sim_disk(4);
         let mut identity = create_identity(&disk, 1);
         disk.fail_next_sync();

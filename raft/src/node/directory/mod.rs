@@ -22,17 +22,17 @@ use std::time::Duration;
 use rand::Rng;
 use steadfast_codec::types::{ClusterId, NodeId, ReleaseVersion, WalSequence};
 
-use self::identity::{ClaimOutcome, DirectoryClaimError, DirectoryIdentity, IdentityOnDisk};
-use self::peer_history::PeerHistory;
+use self::identity::{DirectoryClaimError, DirectoryClaimOutcome, DirectoryIdentity, NewOrExistingIdentity};
+use self::peer_history::PersistedPeerBoots;
 use super::{BUILD_VERSION, NodeConfig, NodeIo, NodeStartError};
 use crate::sys::clock::Clock;
 use crate::sys::disk::{Disk, DiskFile, DiskSpace, is_transient};
 use crate::sys::net::PeerAddress;
 use crate::transport::bootstrap::BootstrapClaim;
-use crate::transport::exchange::StatusExchange;
+use crate::transport::exchange::PeerStatusMessage;
 use crate::transport::hello::{ClusterMemberId, HandshakeInfo};
 use crate::transport::refusal::ConnectionRefusal;
-use crate::wal::{self, Wal, WalConfig, WalLocation, WalOpenMode, WalWriter};
+use crate::wal::{self, Wal, WalConfig, WalDirectoryAndIdentity, WalOpenMode, WalWriter};
 
 pub(crate) mod atomic_file;
 pub mod identity;
@@ -56,7 +56,7 @@ pub(crate) struct DataDirectory {
     identity: Mutex<DirectoryIdentity>,
     /// The node id in `identity`, or 0. Every request reads it, so it is kept outside the lock.
     node: AtomicU32,
-    peer_history: Mutex<PeerHistory>,
+    peer_history: Mutex<PersistedPeerBoots>,
     write_lock: Arc<tokio::sync::Mutex<()>>,
     /// The last durable sequence of the log as this start found it.
     recovered: WalSequence,
@@ -76,7 +76,7 @@ pub(crate) fn open_data_directory(
     let (identity, wal, writer) = open_identity_and_wal(config, disk, &mut random)?;
     reserve::grow_reserve(&**disk, path, reserve::IDENTITY_BYTES)
         .map_err(|error| directory_io_error(path, "its reserve", &error))?;
-    let memory = PeerHistory::open(&**disk, path).map_err(to_start_error)?;
+    let memory = PersistedPeerBoots::open(&**disk, path).map_err(to_start_error)?;
     seams.snapshots.remove_unpublished().map_err(|error| directory_io_error(path, "its snapshots", &error))?;
     let directory = DataDirectory {
         path: path.clone(),
@@ -127,14 +127,14 @@ fn open_identity_and_wal(
     let open_log = |identity: &DirectoryIdentity, start| {
         let (disk, directory) = (Arc::clone(disk), log.clone());
         let (id, boot) = (identity.directory_id(), identity.current_boot());
-        wal::open_wal(&WalLocation { disk, directory, id, boot }, start, wal_config).map_err(to_start_error)
+        wal::open_wal(&WalDirectoryAndIdentity { disk, directory, id, boot }, start, wal_config).map_err(to_start_error)
     };
     let lease = settings.election_max;
     let unwritten = |error: io::Error| directory_io_error(path, "its identity", &error);
     let opened = identity::read_identity(Arc::clone(disk), path.clone()).map_err(to_start_error)?;
     reserve::free_reserve(&**disk, path).map_err(|error| directory_io_error(path, "its reserve", &error))?;
     match opened {
-        IdentityOnDisk::New => {
+        NewOrExistingIdentity::New => {
             let identity = DirectoryIdentity::generate(Arc::clone(disk), path.clone(), lease, random);
             disk.create_dir_all(&log).map_err(|error| directory_io_error(path, "its log", &error))?;
             let (wal, writer) = open_log(&identity, WalOpenMode::Create)?;
@@ -143,7 +143,7 @@ fn open_identity_and_wal(
             identity.persist_new().map_err(unwritten)?;
             Ok((identity, wal, writer))
         }
-        IdentityOnDisk::Existing(mut identity) => {
+        NewOrExistingIdentity::Existing(mut identity) => {
             identity.record_boot(lease, random).map_err(unwritten)?;
             let (wal, writer) = open_log(&identity, WalOpenMode::Reopen)?;
             Ok((*identity, wal, writer))
@@ -201,7 +201,7 @@ impl DataDirectory {
     pub(crate) async fn accept_claim(
         self: &Arc<Self>,
         claim: BootstrapClaim,
-    ) -> Result<ClaimOutcome, DirectoryClaimError> {
+    ) -> Result<DirectoryClaimOutcome, DirectoryClaimError> {
         let claiming = self.run_disk_write(move |directory| {
             if directory.current_claim().is_none() {
                 directory.lock_peer_history().forget_all();
@@ -284,14 +284,14 @@ impl DataDirectory {
     }
 
     /// Leaves out the parts about the disk and the replicas.
-    pub(crate) fn build_status_exchange(&self) -> StatusExchange {
+    pub(crate) fn build_status_exchange(&self) -> PeerStatusMessage {
         let identity = self.lock_identity();
-        StatusExchange {
+        PeerStatusMessage {
             hash: identity.boots().chain_hash(),
             boot: identity.boots().last_boot(),
             synced: self.wal.last_synced(),
             wall_ms: self.clock.wall_ms(),
-            ..StatusExchange::default()
+            ..PeerStatusMessage::default()
         }
     }
 
@@ -299,7 +299,7 @@ impl DataDirectory {
     pub(crate) fn record_peer_exchange(
         &self,
         node: NodeId,
-        exchange: &StatusExchange,
+        exchange: &PeerStatusMessage,
     ) -> Result<(), ConnectionRefusal> {
         self.lock_peer_history().record_exchange(node, exchange)
     }
@@ -380,7 +380,7 @@ impl DataDirectory {
         self.identity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn lock_peer_history(&self) -> MutexGuard<'_, PeerHistory> {
+    fn lock_peer_history(&self) -> MutexGuard<'_, PersistedPeerBoots> {
         self.peer_history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

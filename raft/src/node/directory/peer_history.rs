@@ -26,8 +26,8 @@ use steadfast_codec::{Decode, DecodeError, Encode, layout};
 use super::atomic_file::{AtomicFileError, AtomicFileFormat};
 use crate::mutant::Mutant;
 use crate::sys::disk::Disk;
-use crate::transport::boots::{BootLookup, BootRecord};
-use crate::transport::exchange::StatusExchange;
+use crate::transport::boots::{BootChainLookupResult, BootRecord};
+use crate::transport::exchange::PeerStatusMessage;
 use crate::transport::hello::HandshakeInfo;
 use crate::transport::refusal::{ConnectionRefusal, ConnectionRefusalCode};
 
@@ -39,21 +39,21 @@ const DAMAGE_ADVICE: &str = "move it away to start without the saved peer state,
 const LOST_DATA_SEQUENCE: WalSequence = WalSequence(u64::MAX);
 
 #[derive(Debug, Default)]
-pub(crate) struct PeerHistory {
-    peers: BTreeMap<NodeId, PeerHistoryEntry>,
-    /// Whether something changed since the last [`PeerHistory::take_unsaved`].
+pub(crate) struct PersistedPeerBoots {
+    peers: BTreeMap<NodeId, PeerBootAndSyncRecord>,
+    /// Whether something changed since the last [`PersistedPeerBoots::take_unsaved`].
     changed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct PeerHistoryEntry {
+struct PeerBootAndSyncRecord {
     directory: DirectoryId,
     start: BootRecord,
     /// Never decreases.
     synced: WalSequence,
 }
 
-impl PeerHistory {
+impl PersistedPeerBoots {
     /// Reads what was saved in `directory`; nothing if nothing was.
     pub(crate) fn open(disk: &dyn Disk, directory: &Path) -> Result<Self, AtomicFileError> {
         let Some(body) = PEERS_FILE.read(disk, directory, DAMAGE_ADVICE)? else { return Ok(Self::default()) };
@@ -74,11 +74,15 @@ impl PeerHistory {
     pub(crate) fn record_handshake(&mut self, presented: &HandshakeInfo) {
         let Some(member) = presented.member else { return };
         let (directory, start) = (presented.directory, presented.current_boot());
-        self.update_entry(member.node, PeerHistoryEntry { directory, start, synced: presented.synced });
+        self.update_entry(member.node, PeerBootAndSyncRecord { directory, start, synced: presented.synced });
     }
 
     /// Fails if the peer must not go on.
-    pub(crate) fn record_exchange(&mut self, node: NodeId, exchange: &StatusExchange) -> Result<(), ConnectionRefusal> {
+    pub(crate) fn record_exchange(
+        &mut self,
+        node: NodeId,
+        exchange: &PeerStatusMessage,
+    ) -> Result<(), ConnectionRefusal> {
         let Some(remembered) = self.peers.get(&node).copied() else {
             let text = format!("{node} sent its status without a handshake");
             return Err(ConnectionRefusal::new(ConnectionRefusalCode::Stranger, text));
@@ -89,7 +93,7 @@ impl PeerHistory {
         if remembered.synced == LOST_DATA_SEQUENCE {
             return Err(lost_log_refusal(node, exchange.synced, LOST_DATA_SEQUENCE));
         }
-        self.update_entry(node, PeerHistoryEntry { synced: exchange.synced, ..remembered });
+        self.update_entry(node, PeerBootAndSyncRecord { synced: exchange.synced, ..remembered });
         Ok(())
     }
 
@@ -124,7 +128,7 @@ impl PeerHistory {
         self.changed = true;
     }
 
-    fn update_entry(&mut self, node: NodeId, mut new: PeerHistoryEntry) {
+    fn update_entry(&mut self, node: NodeId, mut new: PeerBootAndSyncRecord) {
         if let Some(old) = self.peers.get(&node) {
             new.synced = new.synced.max(old.synced);
             if *old == new {
@@ -136,12 +140,12 @@ impl PeerHistory {
     }
 }
 
-/// Saves what [`PeerHistory::take_unsaved`] returned, durably.
+/// Saves what [`PersistedPeerBoots::take_unsaved`] returned, durably.
 pub(crate) fn write_peers_file(disk: &dyn Disk, directory: &Path, unsaved: &[u8]) -> io::Result<()> {
     PEERS_FILE.replace(disk, directory, unsaved)
 }
 
-impl PeerHistoryEntry {
+impl PeerBootAndSyncRecord {
     fn check_handshake(&self, node: NodeId, presented: &HandshakeInfo) -> Result<(), ConnectionRefusal> {
         if Mutant::WipedNodeReturns.is_enabled() {
             return Ok(());
@@ -151,9 +155,9 @@ impl PeerHistoryEntry {
         }
         let (boot, remembered) = (presented.current_boot().boot, self.start.boot);
         match presented.boots.find_boot(self.start) {
-            BootLookup::Same | BootLookup::Forgotten => {}
-            BootLookup::Later => return Err(old_boot_refusal(node, boot, remembered)),
-            BootLookup::OtherNonce => return Err(copied_directory_refusal(node, remembered)),
+            BootChainLookupResult::Same | BootChainLookupResult::Forgotten => {}
+            BootChainLookupResult::Later => return Err(old_boot_refusal(node, boot, remembered)),
+            BootChainLookupResult::OtherNonce => return Err(copied_directory_refusal(node, remembered)),
         }
         if self.synced == LOST_DATA_SEQUENCE || (remembered < boot && presented.recovered < self.synced) {
             return Err(lost_log_refusal(node, presented.recovered, self.synced));
@@ -196,13 +200,13 @@ fn lost_log_refusal(node: NodeId, recovered: WalSequence, remembered: WalSequenc
     ConnectionRefusal::new(ConnectionRefusalCode::LostLog, text)
 }
 
-layout!(struct PeerHistoryEntry { directory, start, synced });
+layout!(struct PeerBootAndSyncRecord { directory, start, synced });
 
-fn encode_peers(peers: &BTreeMap<NodeId, PeerHistoryEntry>) -> Bytes {
+fn encode_peers(peers: &BTreeMap<NodeId, PeerBootAndSyncRecord>) -> Bytes {
     peers.to_bytes()
 }
 
-fn decode_peers(body: Bytes) -> Result<BTreeMap<NodeId, PeerHistoryEntry>, DecodeError> {
+fn decode_peers(body: Bytes) -> Result<BTreeMap<NodeId, PeerBootAndSyncRecord>, DecodeError> {
     BTreeMap::from_bytes(body)
 }
 
@@ -239,8 +243,8 @@ mod tests {
     }
 
     /// A history of node 2 in its third start, whose log was durable up to 100.
-    fn sample_history() -> PeerHistory {
-        let mut memory = PeerHistory::default();
+    fn sample_history() -> PersistedPeerBoots {
+        let mut memory = PersistedPeerBoots::default();
         memory.record_handshake(&peer_handshake(5, &[10, 11, 12], 40, 100));
         memory
     }
@@ -253,8 +257,8 @@ mod tests {
     }
 
     #[test]
-    fn unknown_peers_and_unclustered_nodes_are_accepted() {
-        assert_eq!(PeerHistory::default().check_handshake(&peer_handshake(5, &[10], 0, 0)), Ok(()));
+    fn peer_history_accepts_unknown_peers_and_unclustered_nodes() {
+        assert_eq!(PersistedPeerBoots::default().check_handshake(&peer_handshake(5, &[10], 0, 0)), Ok(()));
         assert_handshake_result(&HandshakeInfo { member: None, ..peer_handshake(6, &[1], 0, 0) }, None);
     }
 
@@ -265,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn reconnect_is_accepted_even_with_an_older_sequence() {
+    fn peer_history_accepts_a_reconnect_with_an_older_wal_sequence() {
         assert_handshake_result(&peer_handshake(5, &[10, 11, 12], 40, 99), None);
     }
 
@@ -317,10 +321,10 @@ mod tests {
     }
 
     #[test]
-    fn exchanges_raise_the_sequence_and_never_lower_it() {
+    fn peer_history_only_raises_a_peers_synced_wal_sequence() {
         let mut memory = sample_history();
         let boot = peer_handshake(5, &[10, 11, 12], 40, 0).current_boot();
-        let exchange = |synced| StatusExchange { boot, synced: WalSequence(synced), ..StatusExchange::default() };
+        let exchange = |synced| PeerStatusMessage { boot, synced: WalSequence(synced), ..PeerStatusMessage::default() };
         memory.record_exchange(NODE, &exchange(200)).unwrap();
         memory.record_exchange(NODE, &exchange(150)).unwrap();
         let restarted = |recovered| peer_handshake(5, &[10, 11, 12, 13], recovered, recovered);
@@ -338,7 +342,7 @@ mod tests {
     fn peer_that_lost_log_entries_is_refused_permanently() {
         let mut memory = sample_history();
         let boot = peer_handshake(5, &[10, 11, 12], 40, 0).current_boot();
-        let exchange = StatusExchange { boot, synced: WalSequence(900), ..StatusExchange::default() };
+        let exchange = PeerStatusMessage { boot, synced: WalSequence(900), ..PeerStatusMessage::default() };
         memory.record_exchange(NODE, &exchange).unwrap();
         memory.mark_lost_data(NODE);
         assert!(memory.take_unsaved().is_some(), "a restart of this node does not forgive it");
@@ -354,7 +358,7 @@ mod tests {
         let (disk, directory) = (SimDisk::new(1), Path::new("/data"));
         disk.create_dir_all(directory).unwrap();
         disk.sync_dir(Path::new("/")).unwrap();
-        let mut memory = PeerHistory::open(&disk, directory).unwrap();
+        let mut memory = PersistedPeerBoots::open(&disk, directory).unwrap();
         assert_eq!(memory.take_unsaved(), None);
         memory.record_handshake(&peer_handshake(5, &[10, 11, 12], 40, 100));
         write_peers_file(&disk, directory, &memory.take_unsaved().unwrap()).unwrap();
@@ -362,14 +366,14 @@ mod tests {
         memory.record_handshake(&peer_handshake(5, &[10, 11, 12], 40, 90));
         assert_eq!(memory.take_unsaved(), None);
         disk.power_cut();
-        let mut again = PeerHistory::open(&disk, directory).unwrap();
+        let mut again = PersistedPeerBoots::open(&disk, directory).unwrap();
         assert_eq!(again.peers, memory.peers);
         assert_eq!(again.take_unsaved(), None);
         again.forget_departed(|node| node == NODE);
         write_peers_file(&disk, directory, &again.take_unsaved().unwrap()).unwrap();
-        assert!(PeerHistory::open(&disk, directory).unwrap().peers.is_empty());
+        assert!(PersistedPeerBoots::open(&disk, directory).unwrap().peers.is_empty());
         disk.flip_bit(&directory.join("memory"), 14).unwrap();
-        let error = PeerHistory::open(&disk, directory).unwrap_err();
+        let error = PersistedPeerBoots::open(&disk, directory).unwrap_err();
         assert!(error.to_string().contains("move it away"), "{error}");
     }
 

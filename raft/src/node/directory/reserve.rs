@@ -63,7 +63,7 @@ mod tests {
     use crate::sys::disk::SimDisk;
 
     #[test]
-    fn reserve_takes_the_remaining_space_of_a_full_disk() {
+    fn reserve_file_takes_the_remaining_space_of_a_full_disk() {
         let (disk, directory) = (SimDisk::new(1), Path::new("/data"));
         disk.create_dir_all(directory).expect("there is room");
         disk.set_free_bytes(100 << 10);

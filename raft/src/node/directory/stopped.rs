@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use steadfast_codec::types::{GroupId, LogPosition, ShardId};
 
-use super::identity::{self, IdentityOnDisk};
+use super::identity::{self, NewOrExistingIdentity};
 use super::{directory_io_error, to_start_error};
 use crate::node::NodeStartError;
 use crate::replica::snapshots::OfflineReplica;
@@ -44,8 +44,8 @@ impl OfflineDataDirectory {
             Err(error) => return Err(directory_io_error(path, "its lock", &error)),
         };
         let identity = match identity::read_identity(Arc::clone(&disk), path.to_owned()).map_err(to_start_error)? {
-            IdentityOnDisk::Existing(identity) => identity,
-            IdentityOnDisk::New => {
+            NewOrExistingIdentity::Existing(identity) => identity,
+            NewOrExistingIdentity::New => {
                 let path = path.display();
                 return Err(NodeStartError(format!(
                     "{path} is not a node's data directory: it has no identity; use the path given \

@@ -27,12 +27,14 @@ use steadfast_state::machine::meta::NodePhase;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::policy::{BalancingNodeView, BalancingShardView, BalancingView, LocalLeaderView, PlannedLeaderTransfer};
+use self::policy::{
+    LeaderBalancerInput, LeaderBalancerNodeInput, LeaderBalancerShardInput, LocalLeaderView, PlannedLeaderTransfer,
+};
 use super::context::NodeContext;
 use super::replicas::LocalReplicas;
 use crate::replica::Shard;
-use crate::replica::election::leadership::LocalTransferError;
-use crate::transport::exchange::{LeaderEligibility, LeaderTransferRecord, TransferCause};
+use crate::replica::election::leadership::LocalLeaderTransferError;
+use crate::transport::exchange::{LeaderEligibility, LeaderTransferCause, LeaderTransferRecord};
 
 mod policy;
 pub mod transfer;
@@ -170,7 +172,7 @@ impl LeaderBalancer {
     async fn transfer_to_preferred(&self, PlannedLeaderTransfer { shard, to }: PlannedLeaderTransfer) -> bool {
         let Some(shard) = self.replicas.get(shard) else { return false };
         let deadline = Instant::now() + TRANSFER_TIMEOUT;
-        match self.transfer_and_record(&shard, to, TransferCause::Preference, deadline).await {
+        match self.transfer_and_gossip(&shard, to, LeaderTransferCause::Preference, deadline).await {
             Ok(()) => {
                 tracing::info!(
                     group = %shard.group(),
@@ -187,19 +189,19 @@ impl LeaderBalancer {
     }
 
     /// Transfers leadership of a shard that is led here, and has all nodes remember it.
-    async fn transfer_and_record(
+    async fn transfer_and_gossip(
         &self,
         shard: &Shard,
         to: NodeId,
-        cause: TransferCause,
+        cause: LeaderTransferCause,
         deadline: Instant,
-    ) -> Result<(), LocalTransferError> {
+    ) -> Result<(), LocalLeaderTransferError> {
         if to == self.ctx.node_id() && shard.is_leader() {
             return Ok(());
         }
         let term = shard.leadership().term;
         let done = shard.transfer_leadership(to, deadline).await;
-        if matches!(done, Ok(()) | Err(LocalTransferError::TimedOut { .. })) {
+        if matches!(done, Ok(()) | Err(LocalLeaderTransferError::TimedOut { .. })) {
             self.lock_state().transfers.record((shard.group(), to), term, cause, Instant::now());
             self.ctx.transport().trigger_status_exchange();
         }
@@ -225,17 +227,22 @@ impl LeaderBalancer {
         self.preferred_leaders().into_iter().find(|(group, _)| group.shard == shard)
     }
 
-    fn balancing_view(&self) -> BalancingView {
+    fn balancing_view(&self) -> LeaderBalancerInput {
         let now = Instant::now();
         let mut known = self.lock_state();
         let nodes = self.ctx.transport().peers().into_iter().filter_map(|peer| {
             let eligibility = known.eligibility.get(&peer.node_id()).copied().unwrap_or_default();
-            Some((peer.node_id(), BalancingNodeView { eligibility, connected_for: peer.connected_for()? }))
+            Some((peer.node_id(), LeaderBalancerNodeInput { eligibility, connected_for: peer.connected_for()? }))
         });
         let nodes = nodes.collect();
         let shards = self.preferred_leaders().into_iter();
         let shards = shards.map(|(group, preferred)| self.shard_view(&mut known, group, preferred, now));
-        BalancingView { me: self.ctx.node_id(), eligibility: self.own_eligibility(), nodes, shards: shards.collect() }
+        LeaderBalancerInput {
+            me: self.ctx.node_id(),
+            eligibility: self.own_eligibility(),
+            nodes,
+            shards: shards.collect(),
+        }
     }
 
     fn shard_view(
@@ -244,7 +251,7 @@ impl LeaderBalancer {
         group: GroupId,
         preferred: Vec<NodeId>,
         now: Instant,
-    ) -> BalancingShardView {
+    ) -> LeaderBalancerShardInput {
         let here = self.replicas.get_by_group(group);
         let leadership = here.as_ref().map(Shard::leadership);
         let leader = leadership.as_ref().and_then(|it| it.leader).map(|leader| leader.node());
@@ -253,7 +260,7 @@ impl LeaderBalancer {
             let since = known.time_as_leader(group, term, now);
             local_leader_view(&shard, since)
         });
-        BalancingShardView {
+        LeaderBalancerShardInput {
             shard: group.shard,
             preferred,
             leader,
@@ -299,7 +306,7 @@ struct RecentLeaderTransfers {
 
 impl RecentLeaderTransfers {
     /// Records a transfer that was requested in `term`.
-    fn record(&mut self, (group, to): (GroupId, NodeId), term: LeaderTerm, cause: TransferCause, now: Instant) {
+    fn record(&mut self, (group, to): (GroupId, NodeId), term: LeaderTerm, cause: LeaderTransferCause, now: Instant) {
         self.add(LeaderTransferRecord { group, to, term: term.number, cause, age_ms: 0 }, now);
     }
 
@@ -330,7 +337,7 @@ impl RecentLeaderTransfers {
     /// Whether an operator recently chose the leader of `term`. The choice ends with that term.
     fn is_operator_choice(&self, (group, leader): (GroupId, NodeId), term: LeaderTerm, now: Instant) -> bool {
         self.entries.iter().any(|it| {
-            it.transfer.cause == TransferCause::Operator
+            it.transfer.cause == LeaderTransferCause::Operator
                 && (it.transfer.group, it.transfer.to) == (group, leader)
                 // Asked in one term, the successor campaigns in the next.
                 && it.transfer.term + 1 == term.number

@@ -1,4 +1,4 @@
-//! The leader balancing policy: a pure function of a [`BalancingView`], so tests can run years of faults.
+//! The leader balancing policy: a pure function of a [`LeaderBalancerInput`], so tests can run years of faults.
 //!
 //! ```text
 //!   nodes of the shard, in order of preference      n2        n3        n1
@@ -33,24 +33,24 @@ use steadfast_codec::types::{NodeId, ShardId};
 use crate::transport::exchange::LeaderEligibility;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct BalancingView {
+pub(super) struct LeaderBalancerInput {
     pub(super) me: NodeId,
     pub(super) eligibility: LeaderEligibility,
     /// The other nodes that it is connected to.
-    pub(super) nodes: BTreeMap<NodeId, BalancingNodeView>,
+    pub(super) nodes: BTreeMap<NodeId, LeaderBalancerNodeInput>,
     /// The shards that it knows of, by id.
-    pub(super) shards: Vec<BalancingShardView>,
+    pub(super) shards: Vec<LeaderBalancerShardInput>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct BalancingNodeView {
+pub(super) struct LeaderBalancerNodeInput {
     pub(super) eligibility: LeaderEligibility,
     /// How long it has been connected without a break.
     pub(super) connected_for: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct BalancingShardView {
+pub(super) struct LeaderBalancerShardInput {
     pub(super) shard: ShardId,
     /// The nodes of its replicas, the one that should lead first.
     pub(super) preferred: Vec<NodeId>,
@@ -87,14 +87,17 @@ pub(super) struct PlannedLeaderTransfer {
     pub(super) to: NodeId,
 }
 
-pub(super) fn next_leader_transfer(view: &BalancingView) -> Option<PlannedLeaderTransfer> {
+pub(super) fn next_leader_transfer(view: &LeaderBalancerInput) -> Option<PlannedLeaderTransfer> {
     if view.eligibility != LeaderEligibility::Ready {
         return None;
     }
     view.shards.iter().find_map(|shard| transfer_to_better_leader(view, shard))
 }
 
-fn transfer_to_better_leader(view: &BalancingView, shard: &BalancingShardView) -> Option<PlannedLeaderTransfer> {
+fn transfer_to_better_leader(
+    view: &LeaderBalancerInput,
+    shard: &LeaderBalancerShardInput,
+) -> Option<PlannedLeaderTransfer> {
     let led = shard.leader_view.as_ref()?;
     let settled = limits::LEADER_STABLE_MIN <= led.leading_for && !led.joint && !shard.is_operator_choice;
     if !settled || limits::TRANSFERS_MAX <= shard.transfers {
@@ -118,12 +121,12 @@ fn transfer_to_better_leader(view: &BalancingView, shard: &BalancingShardView) -
 /// Picks a successor: the eligible node that leads the fewest shards, then the preferred one. Nodes
 /// that lag or have just connected are a last resort. `given`: handovers that are under way.
 pub(super) fn pick_successor(
-    view: &BalancingView,
-    shard: &BalancingShardView,
+    view: &LeaderBalancerInput,
+    shard: &LeaderBalancerShardInput,
     given: &BTreeMap<ShardId, NodeId>,
 ) -> Option<NodeId> {
     let led = shard.leader_view.as_ref().filter(|led| !led.joint)?;
-    let leader = |it: &BalancingShardView| given.get(&it.shard).copied().or(it.leader);
+    let leader = |it: &LeaderBalancerShardInput| given.get(&it.shard).copied().or(it.leader);
     let leads = |node| view.shards.iter().filter(|it| leader(it) == Some(node)).count();
     let rank = |node: NodeId| shard.preferred.iter().position(|it| *it == node);
     let able = led.followers.iter().filter(|(node, _)| view.presence(**node) != PeerPresence::Unavailable);
@@ -134,7 +137,7 @@ pub(super) fn pick_successor(
     able.map(of).min().map(|(.., node)| node)
 }
 
-impl BalancingView {
+impl LeaderBalancerInput {
     fn presence(&self, node: NodeId) -> PeerPresence {
         match self.nodes.get(&node) {
             Some(it) if it.eligibility != LeaderEligibility::Ready => PeerPresence::Unavailable,

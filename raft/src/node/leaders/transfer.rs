@@ -14,13 +14,13 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use steadfast_codec::types::{GroupId, NodeId, ShardId};
-use steadfast_codec::{ByteSource, Decode, DecodeError, Encode, FieldFormat, LIST32, NODE_OR_ZERO, limits};
+use steadfast_codec::{ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LIST32, NODE_OR_ZERO, limits};
 use tokio::time::{Instant, timeout_at};
 
 use super::LeaderBalancer;
 use crate::node::{elapsed_ms, format_node_ids};
-use crate::replica::election::leadership::LocalTransferError;
-use crate::transport::exchange::{LeaderEligibility, TransferCause};
+use crate::replica::election::leadership::LocalLeaderTransferError;
+use crate::transport::exchange::{LeaderEligibility, LeaderTransferCause};
 use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 
 const VERSION: u8 = 1;
@@ -39,7 +39,7 @@ pub enum LeaderTransferError {
     NoNode { node: NodeId },
     /// The leader refused. Nothing was changed.
     #[error("shard {shard} was not transferred: {why}")]
-    Refused { shard: ShardId, why: TransferRefusal },
+    Refused { shard: ShardId, why: LeaderTransferRefusal },
     /// Nobody led the shard before the deadline. Nothing was changed.
     #[error("shard {shard} had no leader to transfer from in {waited_ms} ms")]
     NoLeader { shard: ShardId, waited_ms: u64 },
@@ -54,7 +54,7 @@ pub enum LeaderTransferError {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TransferRefusal {
+pub enum LeaderTransferRefusal {
     #[error("its voters are being changed")]
     JointConsensus,
     #[error("the node is not a voter; the voters are {}", format_node_ids(.voters))]
@@ -76,12 +76,12 @@ pub enum TransferRefusal {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ForwardedTransferResponse {
+pub(crate) enum LeaderTransferResponse {
     /// The node leads.
     Done,
     /// This node is not the shard's confirmed leader.
     NotHere,
-    Refused(TransferRefusal),
+    Refused(LeaderTransferRefusal),
     /// The transfer started, but the node was not seen to lead.
     TimedOut(Option<NodeId>),
 }
@@ -109,15 +109,15 @@ impl LeaderBalancer {
             let verdict = match leader {
                 Some(leader) if leader == self.ctx.node_id() => self.transfer_locally(group, to, deadline).await,
                 Some(leader) => self.forward_transfer(leader, group, to, deadline).await,
-                None => ForwardedTransferResponse::NotHere,
+                None => LeaderTransferResponse::NotHere,
             };
             match verdict {
-                ForwardedTransferResponse::Done => return Ok(()),
-                ForwardedTransferResponse::Refused(why) => return Err(LeaderTransferError::Refused { shard, why }),
-                ForwardedTransferResponse::TimedOut(leader) => {
+                LeaderTransferResponse::Done => return Ok(()),
+                LeaderTransferResponse::Refused(why) => return Err(LeaderTransferError::Refused { shard, why }),
+                LeaderTransferResponse::TimedOut(leader) => {
                     return Err(LeaderTransferError::TimedOut { shard, node: to, leader });
                 }
-                ForwardedTransferResponse::NotHere => {}
+                LeaderTransferResponse::NotHere => {}
             }
             let now = Instant::now();
             if deadline <= now {
@@ -136,29 +136,31 @@ impl LeaderBalancer {
         Ok(self.transfer_locally(group, to, deadline).await.encode())
     }
 
-    async fn transfer_locally(&self, group: GroupId, to: NodeId, deadline: Instant) -> ForwardedTransferResponse {
+    async fn transfer_locally(&self, group: GroupId, to: NodeId, deadline: Instant) -> LeaderTransferResponse {
         let Some(shard) = self.replicas.get_by_group(group).filter(crate::replica::Shard::is_leader) else {
-            return ForwardedTransferResponse::NotHere;
+            return LeaderTransferResponse::NotHere;
         };
         if let Some(refusal) = self.why_ineligible(to) {
-            return ForwardedTransferResponse::Refused(refusal);
+            return LeaderTransferResponse::Refused(refusal);
         }
-        match self.transfer_and_record(&shard, to, TransferCause::Operator, deadline).await {
-            Ok(()) => ForwardedTransferResponse::Done,
-            Err(LocalTransferError::NotLeader | LocalTransferError::Halted) => ForwardedTransferResponse::NotHere,
-            Err(LocalTransferError::JointConsensus) => {
-                ForwardedTransferResponse::Refused(TransferRefusal::JointConsensus)
+        match self.transfer_and_gossip(&shard, to, LeaderTransferCause::Operator, deadline).await {
+            Ok(()) => LeaderTransferResponse::Done,
+            Err(LocalLeaderTransferError::NotLeader | LocalLeaderTransferError::Halted) => {
+                LeaderTransferResponse::NotHere
             }
-            Err(LocalTransferError::NotVoter { voters, .. }) => {
-                ForwardedTransferResponse::Refused(TransferRefusal::NotVoter { voters })
+            Err(LocalLeaderTransferError::JointConsensus) => {
+                LeaderTransferResponse::Refused(LeaderTransferRefusal::JointConsensus)
             }
-            Err(LocalTransferError::Unreachable { .. }) => {
-                ForwardedTransferResponse::Refused(TransferRefusal::Unreachable)
+            Err(LocalLeaderTransferError::NotVoter { voters, .. }) => {
+                LeaderTransferResponse::Refused(LeaderTransferRefusal::NotVoter { voters })
             }
-            Err(LocalTransferError::Lagging { entries, .. }) => {
-                ForwardedTransferResponse::Refused(TransferRefusal::Lagging { entries })
+            Err(LocalLeaderTransferError::Unreachable { .. }) => {
+                LeaderTransferResponse::Refused(LeaderTransferRefusal::Unreachable)
             }
-            Err(LocalTransferError::TimedOut { leader, .. }) => ForwardedTransferResponse::TimedOut(leader),
+            Err(LocalLeaderTransferError::Lagging { entries, .. }) => {
+                LeaderTransferResponse::Refused(LeaderTransferRefusal::Lagging { entries })
+            }
+            Err(LocalLeaderTransferError::TimedOut { leader, .. }) => LeaderTransferResponse::TimedOut(leader),
         }
     }
 
@@ -168,39 +170,38 @@ impl LeaderBalancer {
         group: GroupId,
         to: NodeId,
         deadline: Instant,
-    ) -> ForwardedTransferResponse {
+    ) -> LeaderTransferResponse {
         let left = deadline.saturating_duration_since(Instant::now());
-        let Some(peer) = self.ctx.transport().peer(leader) else { return ForwardedTransferResponse::NotHere };
+        let Some(peer) = self.ctx.transport().peer(leader) else { return LeaderTransferResponse::NotHere };
         let asked = peer.request(PeerRequestKind::Transfer, group, encode_request(to, left));
-        let Ok(waiting) = asked else { return ForwardedTransferResponse::NotHere };
+        let Ok(waiting) = asked else { return LeaderTransferResponse::NotHere };
         match timeout_at(deadline + RESPONSE_GRACE, waiting).await {
             // Retrying is safe: a transfer is idempotent.
-            Ok(response) => match response.map(ForwardedTransferResponse::decode) {
+            Ok(response) => match response.map(LeaderTransferResponse::decode) {
                 Ok(Ok(verdict)) => verdict,
                 Ok(Err(error)) => {
                     tracing::error!(%leader, %error, "a verdict cannot be read");
-                    ForwardedTransferResponse::NotHere
+                    LeaderTransferResponse::NotHere
                 }
-                Err(_no_answer) => ForwardedTransferResponse::NotHere,
+                Err(_no_answer) => LeaderTransferResponse::NotHere,
             },
-            Err(_elapsed) => ForwardedTransferResponse::TimedOut(None),
+            Err(_elapsed) => LeaderTransferResponse::TimedOut(None),
         }
     }
 
     /// Returns why a node cannot be asked to lead, as far as it can be seen from here.
-    fn why_ineligible(&self, node: NodeId) -> Option<TransferRefusal> {
+    fn why_ineligible(&self, node: NodeId) -> Option<LeaderTransferRefusal> {
         if node == self.ctx.node_id() {
             return None;
         }
         let view = self.balancing_view();
-        let Some(seen) = view.nodes.get(&node) else { return Some(TransferRefusal::Unreachable) };
+        let Some(seen) = view.nodes.get(&node) else { return Some(LeaderTransferRefusal::Unreachable) };
         match seen.eligibility {
-            LeaderEligibility::Draining => Some(TransferRefusal::Draining),
-            LeaderEligibility::DiskFull => Some(TransferRefusal::DiskFull),
+            LeaderEligibility::Draining => Some(LeaderTransferRefusal::Draining),
+            LeaderEligibility::DiskFull => Some(LeaderTransferRefusal::DiskFull),
             // For so long after its start it must not campaign.
-            LeaderEligibility::Ready => {
-                (seen.connected_for <= self.ctx.config.settings.election_max).then_some(TransferRefusal::JustStarted)
-            }
+            LeaderEligibility::Ready => (seen.connected_for <= self.ctx.config.settings.election_max)
+                .then_some(LeaderTransferRefusal::JustStarted),
         }
     }
 }
@@ -214,7 +215,7 @@ fn decode_request(input: Bytes) -> Result<(NodeId, Duration), DecodeError> {
     Ok((to, Duration::from_millis(left_ms.into())))
 }
 
-impl ForwardedTransferResponse {
+impl LeaderTransferResponse {
     pub(super) fn encode(&self) -> Bytes {
         let mut body = BytesMut::new();
         let out = &mut body;
@@ -222,16 +223,16 @@ impl ForwardedTransferResponse {
         match self {
             Self::Done => 0_u8.put(out),
             Self::NotHere => 1_u8.put(out),
-            Self::Refused(TransferRefusal::JointConsensus) => 2_u8.put(out),
-            Self::Refused(TransferRefusal::NotVoter { voters }) => {
+            Self::Refused(LeaderTransferRefusal::JointConsensus) => 2_u8.put(out),
+            Self::Refused(LeaderTransferRefusal::NotVoter { voters }) => {
                 3_u8.put(out);
                 LIST32.put(voters, out);
             }
-            Self::Refused(TransferRefusal::Unreachable) => 4_u8.put(out),
-            Self::Refused(TransferRefusal::Lagging { entries }) => (5_u8, entries).put(out),
-            Self::Refused(TransferRefusal::Draining) => (6_u8, LeaderEligibility::Draining).put(out),
-            Self::Refused(TransferRefusal::DiskFull) => (6_u8, LeaderEligibility::DiskFull).put(out),
-            Self::Refused(TransferRefusal::JustStarted) => 7_u8.put(out),
+            Self::Refused(LeaderTransferRefusal::Unreachable) => 4_u8.put(out),
+            Self::Refused(LeaderTransferRefusal::Lagging { entries }) => (5_u8, entries).put(out),
+            Self::Refused(LeaderTransferRefusal::Draining) => (6_u8, LeaderEligibility::Draining).put(out),
+            Self::Refused(LeaderTransferRefusal::DiskFull) => (6_u8, LeaderEligibility::DiskFull).put(out),
+            Self::Refused(LeaderTransferRefusal::JustStarted) => 7_u8.put(out),
             Self::TimedOut(leader) => (8_u8, leader.unwrap_or_default()).put(out),
         }
         body.freeze()
@@ -242,16 +243,16 @@ impl ForwardedTransferResponse {
         let verdict = match input.read::<u8>()? {
             0 => Self::Done,
             1 => Self::NotHere,
-            2 => Self::Refused(TransferRefusal::JointConsensus),
-            3 => Self::Refused(TransferRefusal::NotVoter { voters: LIST32.get(&mut input)? }),
-            4 => Self::Refused(TransferRefusal::Unreachable),
-            5 => Self::Refused(TransferRefusal::Lagging { entries: input.read()? }),
+            2 => Self::Refused(LeaderTransferRefusal::JointConsensus),
+            3 => Self::Refused(LeaderTransferRefusal::NotVoter { voters: LIST32.get(&mut input)? }),
+            4 => Self::Refused(LeaderTransferRefusal::Unreachable),
+            5 => Self::Refused(LeaderTransferRefusal::Lagging { entries: input.read()? }),
             6 => match input.read::<u8>()? {
-                1 => Self::Refused(TransferRefusal::Draining),
-                2 => Self::Refused(TransferRefusal::DiskFull),
+                1 => Self::Refused(LeaderTransferRefusal::Draining),
+                2 => Self::Refused(LeaderTransferRefusal::DiskFull),
                 other => return Err(DecodeError::Invalid(format!("a standing of {other}"))),
             },
-            7 => Self::Refused(TransferRefusal::JustStarted),
+            7 => Self::Refused(LeaderTransferRefusal::JustStarted),
             8 => Self::TimedOut(NODE_OR_ZERO.get(&mut input)?),
             other => return Err(DecodeError::Invalid(format!("a verdict of kind {other}"))),
         };

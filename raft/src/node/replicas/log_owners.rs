@@ -40,20 +40,20 @@ const DAMAGE_ADVICE: &str = "do not repair it: start a new node on an empty dire
 
 /// The current or last owner of each group's local log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LogOwners {
-    owners: BTreeMap<GroupId, LogOwner>,
+pub(crate) struct LogOwnerReplicaByGroup {
+    owners: BTreeMap<GroupId, LogOwnerReplica>,
     /// The groups of which a replica is being opened: what it reads must not be erased.
     opening: BTreeSet<GroupId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct LogOwner {
+struct LogOwnerReplica {
     replica: ReplicaId,
     /// Whether it left for good, and its log is erased or will be.
     is_retired: bool,
 }
 
-layout!(struct LogOwner { replica, is_retired });
+layout!(struct LogOwnerReplica { replica, is_retired });
 
 /// Whose log a replica finds when it is about to open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +66,7 @@ enum LogOwnership {
     Newer,
 }
 
-impl LogOwners {
+impl LogOwnerReplicaByGroup {
     /// Reads the file. Nothing is there in a new directory.
     pub(crate) fn open(disk: &dyn Disk, directory: &Path) -> Result<Self, AtomicFileError> {
         let Some(body) = HOLDINGS_FILE.read(disk, directory, DAMAGE_ADVICE)? else {
@@ -104,14 +104,19 @@ impl LocalReplicas {
             LogOwnership::Older => self.erase_group_data(&mut log_owners, group).await?,
             LogOwnership::Newer => return Ok(false),
         }
-        let held = LogOwner { replica, is_retired: false };
+        let held = LogOwnerReplica { replica, is_retired: false };
         self.set_log_owner(&mut log_owners, group, held).await?;
         log_owners.opening.insert(group);
         Ok(true)
     }
 
     /// Records the owner of a group's log, durably.
-    async fn set_log_owner(&self, log_owners: &mut LogOwners, group: GroupId, held: LogOwner) -> io::Result<()> {
+    async fn set_log_owner(
+        &self,
+        log_owners: &mut LogOwnerReplicaByGroup,
+        group: GroupId,
+        held: LogOwnerReplica,
+    ) -> io::Result<()> {
         let mut next = log_owners.clone();
         if next.owners.insert(group, held) == Some(held) {
             return Ok(());
@@ -165,11 +170,11 @@ impl LocalReplicas {
     }
 
     /// Erases a former replica's snapshots and log, except for its vote.
-    async fn erase_group_data(&self, log_owners: &mut LogOwners, group: GroupId) -> io::Result<()> {
+    async fn erase_group_data(&self, log_owners: &mut LogOwnerReplicaByGroup, group: GroupId) -> io::Result<()> {
         tracing::info!(%group, "deleted the data of a former replica");
         // Recorded first, so that a crash cannot leave half a log that may be opened.
         if let Some(held) = log_owners.owners.get(&group) {
-            let over = LogOwner { is_retired: true, ..*held };
+            let over = LogOwnerReplica { is_retired: true, ..*held };
             self.set_log_owner(log_owners, group, over).await?;
         }
         // The log first: without it the snapshots are only what was committed long ago.
@@ -197,13 +202,13 @@ mod tests {
         let [first, second, third] = [1, 2, 3].map(|counter| ReplicaId::new(NodeId(4), counter));
         let found = || {
             disk.power_cut();
-            let log_owners = LogOwners::open(&disk, directory).expect("it is whole");
+            let log_owners = LogOwnerReplicaByGroup::open(&disk, directory).expect("it is whole");
             [first, second, third].map(|replica| log_owners.ownership(group, replica))
         };
         assert_eq!(found(), [LogOwnership::Own; 3], "nothing is there");
         let note = |replica, is_retired| {
-            let mut log_owners = LogOwners::open(&disk, directory).expect("it is whole");
-            log_owners.owners.insert(group, LogOwner { replica, is_retired });
+            let mut log_owners = LogOwnerReplicaByGroup::open(&disk, directory).expect("it is whole");
+            log_owners.owners.insert(group, LogOwnerReplica { replica, is_retired });
             log_owners.save(&disk, directory).expect("there is room");
         };
         note(second, false);

@@ -11,7 +11,7 @@ use steadfast_state::machine::ShardStateMachine;
 use super::LocalReplicas;
 use crate::node::api::RequestRefusal;
 use crate::replica::Shard;
-use crate::replica::write::capacity::MemoryBudget;
+use crate::replica::write::capacity::ReplicaGrowthBudget;
 use crate::transport::frame::{PeerRequestKind, PeerRequestRefusal};
 
 /// The fraction, as a divisor, by which a node may exceed its limit while remote leaders evict.
@@ -60,7 +60,7 @@ impl LocalReplicas {
     }
 
     /// Returns the replicas of data shards, each with its budget if the node is half full.
-    fn memory_budgets(&self) -> Vec<(Shard, Option<MemoryBudget>)> {
+    fn memory_budgets(&self) -> Vec<(Shard, Option<ReplicaGrowthBudget>)> {
         let mut shards = self.all();
         shards.retain(|shard| shard.group().shard != ShardId::META);
         // Each is asked, so that each is refreshed.

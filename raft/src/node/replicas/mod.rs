@@ -31,7 +31,7 @@ mod log_owners;
 mod memory;
 pub mod snapshot;
 
-pub(crate) use log_owners::LogOwners;
+pub(crate) use log_owners::LogOwnerReplicaByGroup;
 
 /// Time until peers are asked again for a snapshot.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
@@ -79,7 +79,7 @@ pub(crate) struct LocalReplicas {
     /// Why replicas that should be here are not open.
     absent: Mutex<BTreeMap<ShardId, String>>,
     /// Locked while any log is erased.
-    log_owners: tokio::sync::Mutex<LogOwners>,
+    log_owners: tokio::sync::Mutex<LogOwnerReplicaByGroup>,
     clock_samples: Arc<Mutex<PeerClockSamples>>,
     reads_wait: Arc<Notify>,
     pacer: ProposalPacer,
@@ -90,7 +90,7 @@ pub(crate) struct LocalReplicas {
 }
 
 impl LocalReplicas {
-    pub(crate) fn new(ctx: Arc<NodeContext>, log_owners: LogOwners) -> Self {
+    pub(crate) fn new(ctx: Arc<NodeContext>, log_owners: LogOwnerReplicaByGroup) -> Self {
         Self {
             shards: RwLock::default(),
             absent: Mutex::default(),

@@ -162,7 +162,7 @@ impl FollowerProgress {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum LocalTransferError {
+pub(crate) enum LocalLeaderTransferError {
     /// The replica here does not lead. Nothing was done.
     #[error("the replica here does not lead")]
     NotLeader,
@@ -204,20 +204,28 @@ impl Shard {
     /// Transfers leadership to `node` if it is caught up. Does nothing if it already leads.
     ///
     /// Proposals pause until the transfer succeeds or fails.
-    pub(crate) async fn transfer_leadership(&self, node: NodeId, deadline: Instant) -> Result<(), LocalTransferError> {
+    pub(crate) async fn transfer_leadership(
+        &self,
+        node: NodeId,
+        deadline: Instant,
+    ) -> Result<(), LocalLeaderTransferError> {
         let follower = self.transfer_candidate(node)?;
         if let Some(FollowerProgress { lag_entries, .. }) = follower.filter(|it| !it.is_caught_up()) {
-            return Err(LocalTransferError::Lagging { node, entries: lag_entries });
+            return Err(LocalLeaderTransferError::Lagging { node, entries: lag_entries });
         }
         self.hand_over_leadership(node, deadline).await
     }
 
     /// Like [`Shard::transfer_leadership`], but the target may have to catch up first: for a leader that is leaving
     /// anyway.
-    pub(crate) async fn hand_over_leadership(&self, node: NodeId, deadline: Instant) -> Result<(), LocalTransferError> {
+    pub(crate) async fn hand_over_leadership(
+        &self,
+        node: NodeId,
+        deadline: Instant,
+    ) -> Result<(), LocalLeaderTransferError> {
         let Some(FollowerProgress { replica, .. }) = self.transfer_candidate(node)? else { return Ok(()) };
         if self.raft().trigger().transfer_leader(replica.0).await.is_err() {
-            return Err(LocalTransferError::Halted);
+            return Err(LocalLeaderTransferError::Halted);
         }
         let settled = deadline.min(Instant::now() + 2 * self.inner.timers.election_max);
         // The result shows in who leads.
@@ -226,7 +234,7 @@ impl Shard {
         if leader == Some(replica) {
             return Ok(());
         }
-        Err(LocalTransferError::TimedOut { node, leader: leader.map(ReplicaId::node) })
+        Err(LocalLeaderTransferError::TimedOut { node, leader: leader.map(ReplicaId::node) })
     }
 
     /// Returns the other replicas, if this one leads.
@@ -254,26 +262,26 @@ impl Shard {
     }
 
     /// Returns the replica of `node`, if it could be asked to lead, or `None` if it leads.
-    fn transfer_candidate(&self, node: NodeId) -> Result<Option<FollowerProgress>, LocalTransferError> {
+    fn transfer_candidate(&self, node: NodeId) -> Result<Option<FollowerProgress>, LocalLeaderTransferError> {
         if self.halt_reason().is_some() {
-            return Err(LocalTransferError::Halted);
+            return Err(LocalLeaderTransferError::Halted);
         }
         let Some(followers) = self.followers().filter(|_| self.is_leader()) else {
-            return Err(LocalTransferError::NotLeader);
+            return Err(LocalLeaderTransferError::NotLeader);
         };
         let voters = match &self.voter_sets()[..] {
             [voters] => voters.clone(),
-            _joint => return Err(LocalTransferError::JointConsensus),
+            _joint => return Err(LocalLeaderTransferError::JointConsensus),
         };
         if !voters.contains(&node) {
-            return Err(LocalTransferError::NotVoter { node, voters });
+            return Err(LocalLeaderTransferError::NotVoter { node, voters });
         }
         if self.replica_id().node() == node {
             return Ok(None);
         }
         let follower = followers.into_iter().find(|it| it.is_voter && it.replica.node() == node);
         let answering = follower.filter(|follower| self.is_follower_responsive(follower));
-        answering.map(Some).ok_or(LocalTransferError::Unreachable { node })
+        answering.map(Some).ok_or(LocalLeaderTransferError::Unreachable { node })
     }
 
     async fn wait_for_other_leader(&self) {

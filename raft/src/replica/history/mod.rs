@@ -24,62 +24,62 @@ mod page;
 mod tests;
 
 use page::{EncodedEventRef, encode_event, encoded_event_bytes};
-pub use page::{EventCursor, EventPage};
+pub use page::{WatchEventCursor, WatchEventPage};
 
 /// A chunk's overhead: its slot in a queue that may be half empty, plus allocator overhead.
-const CHUNK_OVERHEAD_BYTES: usize = 2 * size_of::<EventChunk>() + 16;
+const CHUNK_OVERHEAD_BYTES: usize = 2 * size_of::<WatchEventChunk>() + 16;
 
 #[derive(Debug)]
 pub struct ShardEventHistory {
-    ring: Mutex<EventRing>,
+    ring: Mutex<WatchEventRing>,
     grown: Notify,
 }
 
 #[derive(Debug, Default)]
-struct EventRing {
-    start: EventCursor,
-    end: EventCursor,
-    chunks: VecDeque<EventChunk>,
+struct WatchEventRing {
+    start: WatchEventCursor,
+    end: WatchEventCursor,
+    chunks: VecDeque<WatchEventChunk>,
     bytes: usize,
     bytes_max: usize,
 }
 
 /// Consecutive events, all before `end`.
 #[derive(Debug)]
-struct EventChunk {
-    end: EventCursor,
+struct WatchEventChunk {
+    end: WatchEventCursor,
     records: Box<[u8]>,
 }
 
 impl ShardEventHistory {
-    pub(crate) fn new(start: EventCursor, bytes_max: usize) -> Self {
-        Self { ring: Mutex::new(EventRing::new(start, bytes_max)), grown: Notify::new() }
+    pub(crate) fn new(start: WatchEventCursor, bytes_max: usize) -> Self {
+        Self { ring: Mutex::new(WatchEventRing::new(start, bytes_max)), grown: Notify::new() }
     }
 
     pub(crate) fn append_entry_events(&self, index: u64, events: &[KeyEvent]) {
         let mut ring = self.lock_ring();
-        let mut cursor = EventCursor { index, offset: 0 };
+        let mut cursor = WatchEventCursor { index, offset: 0 };
         for events in events.chunks(limits::HISTORY_CHUNK_EVENTS_MAX) {
             let mut records = Vec::with_capacity(events.iter().map(encoded_event_bytes).sum());
             for event in events {
                 encode_event(&mut records, cursor, event);
                 cursor = cursor.next();
             }
-            ring.push(EventChunk { end: cursor, records: records.into() });
+            ring.push(WatchEventChunk { end: cursor, records: records.into() });
         }
-        ring.end = EventCursor::after_entry(index);
+        ring.end = WatchEventCursor::after_entry(index);
         drop(ring);
         self.grown.notify_waiters();
     }
 
     /// Appends an unfiltered page that another node read from this history's end.
-    pub(crate) fn append_page(&self, page: &EventPage) {
+    pub(crate) fn append_page(&self, page: &WatchEventPage) {
         let mut ring = self.lock_ring();
         if ring.end < page.start {
-            *ring = EventRing::new(page.start, ring.bytes_max);
+            *ring = WatchEventRing::new(page.start, ring.bytes_max);
         }
         if !page.records.is_empty() {
-            ring.push(EventChunk { end: page.end, records: page.records[..].into() });
+            ring.push(WatchEventChunk { end: page.end, records: page.records[..].into() });
         }
         ring.end = page.end;
         drop(ring);
@@ -88,7 +88,7 @@ impl ShardEventHistory {
 
     /// Drops everything, because a snapshot as of `applied` has replaced the state.
     pub(crate) fn reset(&self, applied: Option<LogPosition>) {
-        self.append_page(&EventPage::empty(EventCursor::after_applied(applied)));
+        self.append_page(&WatchEventPage::empty(WatchEventCursor::after_applied(applied)));
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {
@@ -96,12 +96,12 @@ impl ShardEventHistory {
     }
 
     /// Returns the cursor after the newest event.
-    pub(crate) fn end_cursor(&self) -> EventCursor {
+    pub(crate) fn end_cursor(&self) -> WatchEventCursor {
         self.lock_ring().end
     }
 
     /// Returns the next events of keys with this prefix. If those at `from` are gone, the page starts later.
-    pub(crate) fn read_page(&self, from: EventCursor, prefix: &[u8]) -> EventPage {
+    pub(crate) fn read_page(&self, from: WatchEventCursor, prefix: &[u8]) -> WatchEventPage {
         let ring = self.lock_ring();
         let start = from.max(ring.start);
         let (mut records, mut scanned, mut end) = (Vec::new(), 0, start.max(ring.end));
@@ -120,10 +120,10 @@ impl ShardEventHistory {
                 break;
             }
         }
-        EventPage { start, end, records: records.into() }
+        WatchEventPage { start, end, records: records.into() }
     }
 
-    pub(crate) async fn wait_past(&self, cursor: EventCursor) {
+    pub(crate) async fn wait_past(&self, cursor: WatchEventCursor) {
         loop {
             let grown = self.grown.notified();
             if cursor < self.end_cursor() {
@@ -133,17 +133,17 @@ impl ShardEventHistory {
         }
     }
 
-    fn lock_ring(&self) -> MutexGuard<'_, EventRing> {
+    fn lock_ring(&self) -> MutexGuard<'_, WatchEventRing> {
         self.ring.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl EventRing {
-    fn new(start: EventCursor, bytes_max: usize) -> Self {
+impl WatchEventRing {
+    fn new(start: WatchEventCursor, bytes_max: usize) -> Self {
         Self { start, end: start, bytes_max, ..Self::default() }
     }
 
-    fn push(&mut self, chunk: EventChunk) {
+    fn push(&mut self, chunk: WatchEventChunk) {
         self.bytes += CHUNK_OVERHEAD_BYTES + chunk.records.len();
         self.chunks.push_back(chunk);
         while self.bytes_max < self.bytes

@@ -28,14 +28,14 @@ pub(super) const EFFECTS: [KeyEffect; 8] = [
 
 /// A position in a shard's events, the same on every replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct EventCursor {
+pub struct WatchEventCursor {
     /// The log entry.
     pub index: u64,
     /// How many of its events come before.
     pub offset: u32,
 }
 
-impl EventCursor {
+impl WatchEventCursor {
     /// Returns the cursor after all events of the entry at `index`.
     pub(crate) fn after_entry(index: u64) -> Self {
         Self { index: index + 1, offset: 0 }
@@ -51,20 +51,20 @@ impl EventCursor {
     }
 }
 
-layout!(struct EventCursor { index, offset });
+layout!(struct WatchEventCursor { index, offset });
 
 /// All matching events between two cursors.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EventPage {
-    pub start: EventCursor,
+pub struct WatchEventPage {
+    pub start: WatchEventCursor,
     /// Where the next page starts.
-    pub end: EventCursor,
+    pub end: WatchEventCursor,
     pub(super) records: Bytes,
 }
 
-impl EventPage {
+impl WatchEventPage {
     /// Returns the page that starts and ends at `cursor`.
-    pub(crate) fn empty(cursor: EventCursor) -> Self {
+    pub(crate) fn empty(cursor: WatchEventCursor) -> Self {
         Self { start: cursor, end: cursor, records: Bytes::new() }
     }
 
@@ -104,7 +104,7 @@ impl EventPage {
     }
 
     pub(crate) fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
-        let (start, end): (EventCursor, EventCursor) = bytes.read()?;
+        let (start, end): (WatchEventCursor, WatchEventCursor) = bytes.read()?;
         if end < start {
             return Err(DecodeError::invalid("a page that ends before it starts"));
         }
@@ -117,7 +117,7 @@ impl EventPage {
 
 /// An encoded event, which can be filtered without allocating.
 pub(super) struct EncodedEventRef<'a> {
-    pub(super) cursor: EventCursor,
+    pub(super) cursor: WatchEventCursor,
     revision: Revision,
     effect: u8,
     operation: &'a [u8],
@@ -154,7 +154,7 @@ pub(super) fn encoded_event_bytes(event: &KeyEvent) -> usize {
     RECORD_HEAD_BYTES + event.operation.len() + event.key.as_bytes().len()
 }
 
-pub(super) fn encode_event(out: &mut Vec<u8>, cursor: EventCursor, event: &KeyEvent) {
+pub(super) fn encode_event(out: &mut Vec<u8>, cursor: WatchEventCursor, event: &KeyEvent) {
     let effect = (0..).zip(EFFECTS).find(|(_, effect)| *effect == event.effect);
     let effect: u8 = effect.expect("all effects are listed").0;
     let operation_bytes = u8::try_from(event.operation.len()).expect("names of operations are short");

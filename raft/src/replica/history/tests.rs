@@ -18,24 +18,24 @@ fn sample_event(number: usize) -> KeyEvent {
 }
 
 #[test]
-fn history_returns_every_event_or_reports_a_gap() {
+fn watch_history_returns_every_event_or_reports_a_gap() {
     let bytes_max = 3 * limits::HISTORY_PAGE_BYTES;
     let mut random = StdRng::seed_from_u64(1);
-    let [history, mirror] = [(); 2].map(|()| ShardEventHistory::new(EventCursor::default(), bytes_max));
+    let [history, mirror] = [(); 2].map(|()| ShardEventHistory::new(WatchEventCursor::default(), bytes_max));
     let (mut all, mut gaps) = (Vec::new(), 0);
     for index in 0..100 {
         let count = [0, 1, 40, 400][random.random_range(0..4)];
         let events: Vec<_> = (all.len()..all.len() + count).map(sample_event).collect();
         history.append_entry_events(index, &events);
-        all.extend((0..).map(|offset| EventCursor { index, offset }).zip(events));
+        all.extend((0..).map(|offset| WatchEventCursor { index, offset }).zip(events));
         // The mirror falls behind for a while.
         if !(10..70).contains(&index) {
-            mirror.append_page(&EventPage::decode(history.read_page(mirror.end_cursor(), b"").encode()).unwrap());
+            mirror.append_page(&WatchEventPage::decode(history.read_page(mirror.end_cursor(), b"").encode()).unwrap());
         }
         for source in [&history, &mirror] {
             let held: usize = source.lock_ring().chunks.iter().map(|it| it.records.len()).sum();
             assert!(held <= bytes_max);
-            let from = EventCursor { index: random.random_range(0..=index), offset: 7 };
+            let from = WatchEventCursor { index: random.random_range(0..=index), offset: 7 };
             let mut page = source.read_page(from, b"1/");
             assert!(from <= page.start && (from < page.end || source.end_cursor() <= from));
             gaps += usize::from(from < page.start);
@@ -52,26 +52,26 @@ fn history_returns_every_event_or_reports_a_gap() {
 }
 
 #[test]
-fn history_page_matches_golden_bytes() {
-    let history = ShardEventHistory::new(EventCursor::after_entry(1), 1_000);
+fn watch_history_page_matches_golden_bytes() {
+    let history = ShardEventHistory::new(WatchEventCursor::after_entry(1), 1_000);
     history.append_entry_events(2, &[sample_event(4)]);
     let cursor = |index| [0, 0, 0, 0, 0, 0, 0, index, 0, 0, 0, 0];
     let record = b"\0\0\0\0\0\0\0\x04\x04\x03\0\x03SET1/4";
     let expected = [&cursor(2)[..], &cursor(3), &cursor(2), record].concat();
-    assert_eq!(history.read_page(EventCursor::default(), b"").encode(), expected);
+    assert_eq!(history.read_page(WatchEventCursor::default(), b"").encode(), expected);
 }
 
 #[test]
-fn corrupt_history_page_never_panics() {
-    let history = ShardEventHistory::new(EventCursor::default(), 1_000);
+fn corrupt_watch_history_page_never_panics() {
+    let history = ShardEventHistory::new(WatchEventCursor::default(), 1_000);
     history.append_entry_events(0, &[sample_event(1), sample_event(2), sample_event(3)]);
     let mut random = StdRng::seed_from_u64(2);
     for _ in 0..crate::test_rounds(5_000) {
-        let mut bytes = history.read_page(EventCursor::default(), b"").encode().to_vec();
+        let mut bytes = history.read_page(WatchEventCursor::default(), b"").encode().to_vec();
         let at = random.random_range(0..bytes.len());
         bytes[at] = random.random();
         bytes.truncate(random.random_range(0..2 * bytes.len()));
-        if let Ok(mut page) = EventPage::decode(bytes.clone().into()) {
+        if let Ok(mut page) = WatchEventPage::decode(bytes.clone().into()) {
             assert_eq!(page.encode(), bytes);
             while page.pop().is_some() {
                 assert!(page.start <= page.end);

@@ -14,7 +14,7 @@
 //! ```
 //!
 //! Once a second, nodes send each other one message with their wall clock and each shard's log
-//! time. [`PeerClockSamples`] keeps the wall clocks, shared by all shards of a node; [`LogClock`] keeps the
+//! time. [`PeerClockSamples`] keeps the wall clocks, shared by all shards of a node; [`LogTimestampClock`] keeps the
 //! log time of one shard.
 //!
 //! # Invariants
@@ -65,7 +65,7 @@ struct PeerClockSample {
 
 /// The log time of one shard, as one process knows it.
 #[derive(Clone, Debug)]
-pub(crate) struct LogClock {
+pub(crate) struct LogTimestampClock {
     /// The highest log time seen, as time since the Unix epoch. Finer than [`LogTime`]: a clock
     /// that is read more than once in a millisecond must not lose the rest each time.
     last: Duration,
@@ -119,7 +119,7 @@ impl PeerClockSample {
     }
 }
 
-impl LogClock {
+impl LogTimestampClock {
     /// Returns the clock of a process that has just started and knows no log time.
     pub(crate) fn new(boottime: Duration) -> Self {
         Self { last: Duration::ZERO, seen: boottime, has_time: false }
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn both_sets_of_a_joint_membership_need_a_majority() {
+    fn clock_median_needs_a_majority_of_both_joint_voter_sets() {
         assert_median(&[&[1, 2, 3], &[3, 4, 5]], &[700, 600], None);
         assert_median(&[&[1, 2, 3], &[3, 4, 5]], &[700, 600, 900], Some(600));
         assert_median(&[&[1, 2, 3], &[3, 4, 5]], &[700, 400, 300], Some(300));
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn only_fresh_samples_are_kept() {
+    fn only_fresh_peer_clock_samples_are_kept() {
         let mut samples = PeerClockSamples::default();
         for node in 2..1_000 {
             samples.observe(NodeId(node), 0, ms(1_000 * u64::from(node)));
@@ -277,15 +277,15 @@ mod tests {
     }
 
     /// Returns a clock that has log time 1,000 as of boottime 0.
-    fn started_clock() -> LogClock {
-        let mut clock = LogClock::new(ms(0));
+    fn started_clock() -> LogTimestampClock {
+        let mut clock = LogTimestampClock::new(ms(0));
         assert_eq!(clock.next_stamp(ms(0), Some(1_000)), Some(LogTime(1_000)));
         clock
     }
 
     #[test]
     fn a_new_cluster_takes_its_first_time_from_a_majority() {
-        let mut clock = LogClock::new(ms(5));
+        let mut clock = LogTimestampClock::new(ms(5));
         assert_eq!(clock.next_stamp(ms(10), None), None);
         assert_eq!(clock.time_to_report(ms(10)), None);
         let now = 1_700_000_000_000;
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn stamps_stay_within_the_slew_limits() {
+    fn log_time_stamps_stay_within_the_slew_limits() {
         assert_eq!(started_clock().next_stamp(ms(100), Some(1_098)), Some(LogTime(1_098)));
         assert_eq!(started_clock().next_stamp(ms(100), Some(5_000)), Some(LogTime(1_105)));
         assert_eq!(started_clock().next_stamp(ms(100), Some(0)), Some(LogTime(1_095)));
@@ -302,8 +302,8 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_stamp_may_jump() {
-        let mut clock = LogClock::new(ms(0));
+    fn only_the_first_log_time_stamp_may_jump() {
+        let mut clock = LogTimestampClock::new(ms(0));
         clock.observe_applied(LogTime(1_000), ms(0));
         assert_eq!(clock.time_to_report(ms(0)), None, "what was replayed is no log time to tell");
         assert_eq!(clock.next_stamp(ms(100), None), None);
@@ -312,20 +312,20 @@ mod tests {
     }
 
     #[test]
-    fn first_stamp_is_not_below_replayed_time() {
-        let mut clock = LogClock::new(ms(0));
+    fn first_log_time_stamp_is_not_below_replayed_time() {
+        let mut clock = LogTimestampClock::new(ms(0));
         clock.observe_applied(LogTime(1_000), ms(0));
         assert_eq!(clock.next_stamp(ms(100), Some(7)), Some(LogTime(1_000)));
     }
 
     #[test]
-    fn first_received_time_overrides_replayed_time() {
-        let mut clock = LogClock::new(ms(0));
+    fn first_log_time_received_from_a_peer_overrides_replayed_time() {
+        let mut clock = LogTimestampClock::new(ms(0));
         clock.observe_applied(LogTime(1_000), ms(0));
         clock.observe_received(LogTime(1_200), ms(60_000));
         assert_eq!(clock.next_stamp(ms(60_000), None), Some(LogTime(1_200)));
 
-        let mut clock = LogClock::new(ms(0));
+        let mut clock = LogTimestampClock::new(ms(0));
         clock.observe_applied(LogTime(1_000), ms(0));
         clock.observe_received(LogTime(900), ms(60_000));
         assert_eq!(clock.next_stamp(ms(60_100), None), Some(LogTime(1_095)));
@@ -333,7 +333,7 @@ mod tests {
 
     #[test]
     fn clock_does_not_jump_after_receiving_log_time() {
-        let mut clock = LogClock::new(ms(0));
+        let mut clock = LogTimestampClock::new(ms(0));
         clock.observe_received(LogTime(1_000), ms(0));
         assert_eq!(clock.next_stamp(ms(100), Some(9_000)), Some(LogTime(1_105)));
         // Replay after that changes nothing.
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_the_time_often_does_not_slow_it() {
+    fn reading_log_time_often_does_not_slow_it() {
         let mut clock = started_clock();
         for us in (0..1_000_000).step_by(100) {
             clock.next_stamp(Duration::from_micros(us), Some(0));
@@ -379,7 +379,7 @@ mod tests {
 
     #[test]
     fn maximum_log_time_does_not_overflow() {
-        let mut clock = LogClock::new(ms(0));
+        let mut clock = LogTimestampClock::new(ms(0));
         clock.observe_received(LogTime(u64::MAX), ms(0));
         let end = Some(LogTime(u64::MAX));
         assert_eq!(clock.time_to_report(Duration::MAX), end);

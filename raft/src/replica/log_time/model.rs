@@ -22,8 +22,8 @@ const DRIFT_PPM_MAX: i64 = 500;
 const SLACK_MS: f64 = 60.0;
 const STEPS: usize = 3_000;
 
-struct ClockModelVoter {
-    clock: LogClock,
+struct ClockSimVoter {
+    clock: LogTimestampClock,
     samples: PeerClockSamples,
     boottime: Duration,
     drift_ppm: i64,
@@ -36,14 +36,14 @@ struct ClockModelVoter {
     timeline: usize,
 }
 
-struct ModelKeyLifetime {
+struct ClockSimKeyLifetime {
     put_at: Duration,
     ttl_ms: u64,
     deadline: LogTime,
 }
 
 #[derive(Default, Debug)]
-struct ClockModelStats {
+struct ClockSimStats {
     stamps: usize,
     leaders: usize,
     restarts: usize,
@@ -56,26 +56,26 @@ struct ClockModelStats {
     drift_ms: u64,
 }
 
-struct ClockModel {
+struct ClockSimulation {
     random: StdRng,
     now: Duration,
-    voters: Vec<ClockModelVoter>,
+    voters: Vec<ClockSimVoter>,
     bad: usize,
     leader: usize,
     /// Each stamp, with its timeline.
     log: Vec<(LogTime, usize)>,
-    keys: Vec<ModelKeyLifetime>,
-    stats: ClockModelStats,
+    keys: Vec<ClockSimKeyLifetime>,
+    stats: ClockSimStats,
 }
 
-impl ClockModel {
+impl ClockSimulation {
     fn new(seed: u64, voters: usize, bad: usize) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let now = Duration::from_secs(1_000_000);
         let mut voter = || {
             let boottime = Duration::from_secs(random.random_range(0..1_000));
-            ClockModelVoter {
-                clock: LogClock::new(boottime),
+            ClockSimVoter {
+                clock: LogTimestampClock::new(boottime),
                 samples: PeerClockSamples::default(),
                 boottime,
                 drift_ppm: random.random_range(-DRIFT_PPM_MAX..=DRIFT_PPM_MAX),
@@ -87,11 +87,11 @@ impl ClockModel {
             }
         };
         let voters = (0..voters).map(|_| voter()).collect();
-        let (log, keys, stats) = (vec![], vec![], ClockModelStats::default());
+        let (log, keys, stats) = (vec![], vec![], ClockSimStats::default());
         Self { random, now, voters, bad, leader: 0, log, keys, stats }
     }
 
-    fn run(mut self) -> ClockModelStats {
+    fn run(mut self) -> ClockSimStats {
         for _ in 0..STEPS {
             self.advance_time();
             self.inject_random_fault();
@@ -129,7 +129,7 @@ impl ClockModel {
             2..=4 => self.reconnect_voter(any),
             5 => {
                 let boottime = self.voters[any].boottime;
-                self.voters[any].clock = LogClock::new(boottime);
+                self.voters[any].clock = LogTimestampClock::new(boottime);
                 self.voters[any].samples = PeerClockSamples::default();
                 self.voters[any].timeline = 0;
                 self.stats.restarts += 1;
@@ -239,7 +239,7 @@ impl ClockModel {
         if self.random.random_range(0..3) == 0 {
             let ttl_ms = [200, 1_000, 10_000, 60_000][self.random.random_range(0..4)];
             let deadline = LogTime(stamp.0 + ttl_ms);
-            self.keys.push(ModelKeyLifetime { put_at: self.now, ttl_ms, deadline });
+            self.keys.push(ClockSimKeyLifetime { put_at: self.now, ttl_ms, deadline });
         }
     }
 
@@ -269,9 +269,9 @@ fn voter_node_id(voter: usize) -> NodeId {
 /// Runs 40 histories with `bad` bad clocks among `voters`.
 #[track_caller]
 fn run_clock_model(voters: usize, bad: usize) {
-    let mut all = ClockModelStats::default();
+    let mut all = ClockSimStats::default();
     for seed in 0..40 {
-        let tally = ClockModel::new(seed, voters, bad).run();
+        let tally = ClockSimulation::new(seed, voters, bad).run();
         assert!(tally.early_ms <= SLACK_MS, "seed {seed}: a key died too early: {tally:?}");
         assert!(tally.late_ms <= SLACK_MS, "seed {seed}: a key lived too long: {tally:?}");
         if bad == 0 {

@@ -43,7 +43,7 @@ use openraft::storage::RaftStateMachine;
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{OptionalSend, Raft};
 use steadfast_codec::types::{GroupId, NodeId, ReplicaId, Vote};
-use steadfast_codec::{DecodeError, FieldFormat};
+use steadfast_codec::{CustomFieldCodec, DecodeError};
 use tokio::time::Instant;
 
 use super::read::read_index::ReadIndex;
@@ -218,7 +218,7 @@ impl ReplicaLink {
         reply_timeout: Duration,
     ) -> Result<A, RPCError<OpenraftTypeConfig>>
     where
-        RaftWireFormat: FieldFormat<M> + FieldFormat<A>,
+        RaftWireFormat: CustomFieldCodec<M> + CustomFieldCodec<A>,
     {
         let sent = self.enqueue_request(kind, encode_request(self.to, message));
         let waiting = sent.map_err(|error| unreachable_error(&error))?;
@@ -375,7 +375,7 @@ where
 
 fn decode_local_request<M, SM>(raft: &Raft<OpenraftTypeConfig, SM>, body: Bytes) -> Result<M, PeerRequestRefusal>
 where
-    RaftWireFormat: FieldFormat<M>,
+    RaftWireFormat: CustomFieldCodec<M>,
     SM: RaftStateMachine<OpenraftTypeConfig>,
 {
     let (to, message) = decode_request(body)?;
@@ -385,7 +385,7 @@ where
 
 fn encode_raft_response<M>(response: Result<M, RaftError<OpenraftTypeConfig>>) -> Result<Bytes, PeerRequestRefusal>
 where
-    RaftWireFormat: FieldFormat<M>,
+    RaftWireFormat: CustomFieldCodec<M>,
 {
     match response {
         Ok(message) => Ok(encode_response(&message)),

@@ -8,7 +8,7 @@ use openraft::errors::{RPCError, StreamingError, Unreachable};
 use openraft::network::RPCTypes;
 use openraft::raft::SnapshotResponse;
 use rand::RngExt;
-use steadfast_codec::FieldFormat;
+use steadfast_codec::CustomFieldCodec;
 use steadfast_codec::limits::{CHUNK_RESPONSE_TIMEOUT, CHUNKS_INFLIGHT_MAX, INSTALL_RESPONSE_TIMEOUT};
 
 use super::{ReplicaLink, malformed_reply_error, no_response_error, unreachable_error};
@@ -58,7 +58,7 @@ impl OutgoingSnapshotTransfer<'_> {
         message: &M,
     ) -> Result<PendingPeerResponse, RPCError<OpenraftTypeConfig>>
     where
-        RaftWireFormat: FieldFormat<M>,
+        RaftWireFormat: CustomFieldCodec<M>,
     {
         let body = encode_request(self.route.to, message);
         let sent = self.link.request(kind, self.route.network.group, body);
@@ -71,7 +71,7 @@ impl OutgoingSnapshotTransfer<'_> {
         reply_timeout: Duration,
     ) -> Result<A, RPCError<OpenraftTypeConfig>>
     where
-        RaftWireFormat: FieldFormat<A>,
+        RaftWireFormat: CustomFieldCodec<A>,
     {
         let response = tokio::time::timeout(reply_timeout, waiting).await;
         let late = |_late| self.route.timeout_error(RPCTypes::InstallSnapshot, reply_timeout);

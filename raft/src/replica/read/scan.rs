@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use steadfast_codec::limits::{self, VALUE_BYTES_MAX};
-use steadfast_codec::types::{Key, LogTime, MapEpoch, Revision, TtlMs};
+use steadfast_codec::types::{Key, LogTime, Revision, SlotMapEpoch, TtlMs};
 use steadfast_state::commands::number;
-use steadfast_state::machine::{ShardStateMachine, StoredKey};
+use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
 use steadfast_state::values::collection::{Collection, KeyContent, ValueType};
 use steadfast_state::values::map::FieldPair;
 use steadfast_state::values::zset::ScoredMember;
@@ -46,7 +46,7 @@ pub struct ShardScanPage {
     /// The shard's time as of the scan.
     pub log_time: LogTime,
     /// The version of the slot map that the shard knows.
-    pub epoch: MapEpoch,
+    pub epoch: SlotMapEpoch,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,8 +137,8 @@ impl Shard {
         self.linearizable_barrier(deadline).await?;
         loop {
             let view = self.content().state.clone();
-            if view.epoch() == MapEpoch(0) {
-                return Err(ShardReadError::NotOwner(MapEpoch(0)));
+            if view.epoch() == SlotMapEpoch(0) {
+                return Err(ShardReadError::NotOwner(SlotMapEpoch(0)));
             }
             let stamp = self.time().next_stamp(&self.voter_sets()).ok_or(ShardReadError::NotLeader)?;
             match scan_state(&view, scan, stamp.max(view.now())) {
@@ -163,8 +163,8 @@ impl Shard {
     ) -> Result<(ShardScanPage, Duration), ShardReadError> {
         let look = || {
             let view = self.content().state.clone();
-            if view.epoch() == MapEpoch(0) {
-                return Err(ShardReadError::NotOwner(MapEpoch(0)));
+            if view.epoch() == SlotMapEpoch(0) {
+                return Err(ShardReadError::NotOwner(SlotMapEpoch(0)));
             }
             let now = view.now();
             let mut stretch = scan_state(&view, scan, now).expect("what is present is not due by then");
@@ -211,7 +211,7 @@ fn content_bytes(content: &KeyContent) -> usize {
     }
 }
 
-fn to_listed_key(stored: &StoredKey, with_values: bool, stamp: LogTime) -> ListedKey {
+fn to_listed_key(stored: &StoredKeyValue, with_values: bool, stamp: LogTime) -> ListedKey {
     let left = |due: LogTime| TtlMs(due.0.saturating_sub(stamp.0).max(1));
     let content = with_values.then(|| stored.content()).filter(|it| content_bytes(it) <= VALUE_BYTES_MAX);
     ListedKey {
@@ -237,13 +237,13 @@ fn to_scan_page(state: &ShardStateMachine, keys: Vec<ListedKey>, upto: Option<&[
 mod tests {
     use steadfast_codec::types::{Slot, Value};
     use steadfast_state::entry::request::KeyCommand;
-    use steadfast_state::entry::{CommandEntry, LogCommand};
+    use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
 
     use super::*;
 
     fn state_with_keys(names: &[(&str, Option<u64>)]) -> ShardStateMachine {
         let all = Slot::new(0).expect("a slot")..=Slot::new(Slot::COUNT - 1).expect("a slot");
-        let mut commands = vec![LogCommand::OwnSlots { slots: vec![all], epoch: MapEpoch(1) }];
+        let mut commands = vec![LogCommand::OwnSlots { slots: vec![all], epoch: SlotMapEpoch(1) }];
         commands.extend(names.iter().map(|(name, ttl)| {
             LogCommand::Write(
                 KeyCommand::Put {
@@ -255,7 +255,7 @@ mod tests {
             )
         }));
         let mut state = ShardStateMachine::default();
-        state.apply(&CommandEntry { stamp: LogTime(100), expired_max: 0, eviction: None, commands });
+        state.apply(&CommandBatchLogEntry { stamp: LogTime(100), expired_max: 0, eviction: None, commands });
         state
     }
 
@@ -299,7 +299,7 @@ mod tests {
     #[test]
     fn scan_skips_expired_keys_and_waits_for_due_ones() {
         let mut state = state_with_keys(&[("a", Some(10)), ("b", None), ("c", Some(50))]);
-        state.apply(&CommandEntry { stamp: LogTime(110), expired_max: 0, eviction: None, commands: vec![] });
+        state.apply(&CommandBatchLogEntry { stamp: LogTime(110), expired_max: 0, eviction: None, commands: vec![] });
         assert_eq!(state.key_count(), 3, "it is still stored");
         assert_eq!(scanned_keys(&state, &scan_request("", "", 9, 99), 110), Ok(("b c".into(), None)));
         assert_eq!(scanned_keys(&state, &scan_request("", "", 9, 99), 150), Err(150));
@@ -311,7 +311,7 @@ mod tests {
         let names: Vec<String> = (0..=limits::SCAN_VISITS_MAX).map(|i| format!("{i:06}")).collect();
         let names: Vec<_> = names.iter().map(|name| (name.as_str(), Some(1))).collect();
         let mut state = state_with_keys(&names);
-        state.apply(&CommandEntry { stamp: LogTime(101), expired_max: 0, eviction: None, commands: vec![] });
+        state.apply(&CommandBatchLogEntry { stamp: LogTime(101), expired_max: 0, eviction: None, commands: vec![] });
         let last = format!("{:06}", limits::SCAN_VISITS_MAX - 1);
         assert_eq!(scanned_keys(&state, &scan_request("", "", 9, 99), 101), Ok((String::new(), Some(last))));
     }

@@ -6,7 +6,9 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use steadfast_codec::types::ReplicaId;
-use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, FieldFormat, OptionFormat, WithFormat, layout};
+use steadfast_codec::{
+    ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, OptionalValueCodec, ValueWithCodec, layout,
+};
 
 use super::RaftWireFormat;
 use crate::replica::types::{OpenraftTypeConfig, RaftVote};
@@ -42,14 +44,14 @@ pub struct SnapshotFinishRequest {
 /// Returns the body of a request to the replica `to`.
 pub(crate) fn encode_request<M>(to: ReplicaId, message: &M) -> Bytes
 where
-    RaftWireFormat: FieldFormat<M>,
+    RaftWireFormat: CustomFieldCodec<M>,
 {
-    (VERSION, to, WithFormat(RaftWireFormat, message)).to_bytes()
+    (VERSION, to, ValueWithCodec(RaftWireFormat, message)).to_bytes()
 }
 
 pub(crate) fn decode_request<M>(mut body: Bytes) -> Result<(ReplicaId, M), DecodeError>
 where
-    RaftWireFormat: FieldFormat<M>,
+    RaftWireFormat: CustomFieldCodec<M>,
 {
     body.expect_version(VERSION, "a Raft request")?;
     Ok((body.read()?, RaftWireFormat.decode(body)?))
@@ -66,20 +68,20 @@ pub(crate) fn check_target(to: ReplicaId, here: ReplicaId) -> Result<(), PeerReq
 
 pub(crate) fn encode_response<M>(message: &M) -> Bytes
 where
-    RaftWireFormat: FieldFormat<M>,
+    RaftWireFormat: CustomFieldCodec<M>,
 {
-    (VERSION, WithFormat(RaftWireFormat, message)).to_bytes()
+    (VERSION, ValueWithCodec(RaftWireFormat, message)).to_bytes()
 }
 
 pub(crate) fn decode_response<M>(mut body: Bytes) -> Result<M, DecodeError>
 where
-    RaftWireFormat: FieldFormat<M>,
+    RaftWireFormat: CustomFieldCodec<M>,
 {
     body.expect_version(VERSION, "a Raft response")?;
     RaftWireFormat.decode(body)
 }
 
-const LOG_ID: OptionFormat<RaftWireFormat> = OptionFormat(RaftWireFormat);
+const LOG_ID: OptionalValueCodec<RaftWireFormat> = OptionalValueCodec(RaftWireFormat);
 
 layout!(struct AppendEntriesRequest<OpenraftTypeConfig> as RaftWireFormat {
     vote: RaftWireFormat, prev_log_id: LOG_ID, leader_commit: LOG_ID, entries: RaftWireFormat
@@ -99,7 +101,7 @@ layout!(struct SnapshotChunkRequest as RaftWireFormat { transfer, number, bytes 
 layout!(struct SnapshotFinishRequest as RaftWireFormat { transfer });
 layout!(struct SnapshotResponse<OpenraftTypeConfig> as RaftWireFormat { vote: RaftWireFormat });
 
-impl FieldFormat<()> for RaftWireFormat {
+impl CustomFieldCodec<()> for RaftWireFormat {
     fn put(&self, (): &(), _out: &mut impl ByteSink) {}
 
     fn get(&self, _input: &mut impl ByteSource) -> Result<(), DecodeError> {
@@ -107,7 +109,7 @@ impl FieldFormat<()> for RaftWireFormat {
     }
 }
 
-impl FieldFormat<TransferLeaderRequest<OpenraftTypeConfig>> for RaftWireFormat {
+impl CustomFieldCodec<TransferLeaderRequest<OpenraftTypeConfig>> for RaftWireFormat {
     fn put(&self, request: &TransferLeaderRequest<OpenraftTypeConfig>, out: &mut impl ByteSink) {
         self.put(request.from_leader(), out);
         request.to_node_id().put(out);
@@ -119,7 +121,7 @@ impl FieldFormat<TransferLeaderRequest<OpenraftTypeConfig>> for RaftWireFormat {
     }
 }
 
-impl FieldFormat<TransferLeaderResponse<OpenraftTypeConfig>> for RaftWireFormat {
+impl CustomFieldCodec<TransferLeaderResponse<OpenraftTypeConfig>> for RaftWireFormat {
     fn put(&self, response: &TransferLeaderResponse<OpenraftTypeConfig>, out: &mut impl ByteSink) {
         match response {
             Ok(()) => 0_u8.put(out),

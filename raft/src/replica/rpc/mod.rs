@@ -23,7 +23,7 @@
 //!
 //! `to` is the target replica: a replica that came back under another id must not accept messages
 //! for its old id. Payloads are sent as they are: kind 0 is blank, 1 an encoded
-//! [`steadfast_state::entry::CommandEntry`], 2 `members`.
+//! [`steadfast_state::entry::CommandBatchLogEntry`], 2 `members`.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +31,9 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::type_config::alias::{SnapshotMetaOf, StoredMembershipOf};
 use steadfast_codec::types::LogPosition;
-use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, FieldFormat, OptionFormat, WithFormat, layout};
+use steadfast_codec::{
+    ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, OptionalValueCodec, ValueWithCodec, layout,
+};
 
 use super::types::{
     EncodedEntry, OpenraftTypeConfig, RaftEntry, RaftLogId, RaftMembership, RaftVote, from_raft_vote, to_log_position,
@@ -60,7 +62,7 @@ pub(crate) fn split_entry(entry: &RaftEntry) -> (LogPosition, PayloadKind, Bytes
         EntryPayload::Blank => (PayloadKind::Blank, Bytes::new()),
         EntryPayload::Normal(commands) => (PayloadKind::Commands, commands.0.clone()),
         EntryPayload::Membership(membership) => {
-            (PayloadKind::Membership, WithFormat(RaftWireFormat, membership).to_bytes())
+            (PayloadKind::Membership, ValueWithCodec(RaftWireFormat, membership).to_bytes())
         }
     };
     (to_log_position(&entry.log_id), kind, bytes)
@@ -84,7 +86,7 @@ pub(crate) fn snapshot_meta(manifest: &SnapshotManifest) -> Result<SnapshotMetaO
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RaftWireFormat;
 
-impl FieldFormat<RaftLogId> for RaftWireFormat {
+impl CustomFieldCodec<RaftLogId> for RaftWireFormat {
     fn put(&self, id: &RaftLogId, out: &mut impl ByteSink) {
         to_log_position(id).put(out);
     }
@@ -94,7 +96,7 @@ impl FieldFormat<RaftLogId> for RaftWireFormat {
     }
 }
 
-impl FieldFormat<RaftVote> for RaftWireFormat {
+impl CustomFieldCodec<RaftVote> for RaftWireFormat {
     fn put(&self, value: &RaftVote, out: &mut impl ByteSink) {
         from_raft_vote(value).put(out);
     }
@@ -104,7 +106,7 @@ impl FieldFormat<RaftVote> for RaftWireFormat {
     }
 }
 
-impl FieldFormat<Vec<RaftEntry>> for RaftWireFormat {
+impl CustomFieldCodec<Vec<RaftEntry>> for RaftWireFormat {
     fn put(&self, entries: &Vec<RaftEntry>, out: &mut impl ByteSink) {
         out.put_len32(entries.len());
         for entry in entries {
@@ -113,7 +115,7 @@ impl FieldFormat<Vec<RaftEntry>> for RaftWireFormat {
                 EntryPayload::Blank => (PayloadKind::Blank, Bytes::new()).put(out),
                 EntryPayload::Normal(commands) => (PayloadKind::Commands, &commands.0).put(out),
                 EntryPayload::Membership(members) => {
-                    (PayloadKind::Membership, WithFormat(Self, members).to_bytes()).put(out);
+                    (PayloadKind::Membership, ValueWithCodec(Self, members).to_bytes()).put(out);
                 }
             }
         }
@@ -125,7 +127,7 @@ impl FieldFormat<Vec<RaftEntry>> for RaftWireFormat {
     }
 }
 
-impl FieldFormat<RaftMembership> for RaftWireFormat {
+impl CustomFieldCodec<RaftMembership> for RaftWireFormat {
     fn put(&self, members: &RaftMembership, out: &mut impl ByteSink) {
         let configs = members.get_joint_config();
         u8::try_from(configs.len()).expect("a membership joins two configurations").put(out);
@@ -141,14 +143,14 @@ impl FieldFormat<RaftMembership> for RaftWireFormat {
 }
 
 /// The form in snapshots' manifests.
-impl FieldFormat<RaftStoredMembership> for RaftWireFormat {
+impl CustomFieldCodec<RaftStoredMembership> for RaftWireFormat {
     fn put(&self, stored: &RaftStoredMembership, out: &mut impl ByteSink) {
-        OptionFormat(Self).put(stored.log_id(), out);
+        OptionalValueCodec(Self).put(stored.log_id(), out);
         self.put(stored.membership(), out);
     }
 
     fn get(&self, input: &mut impl ByteSource) -> Result<RaftStoredMembership, DecodeError> {
-        Ok(RaftStoredMembership::new(OptionFormat(Self).get(input)?, self.get(input)?))
+        Ok(RaftStoredMembership::new(OptionalValueCodec(Self).get(input)?, self.get(input)?))
     }
 }
 
@@ -230,7 +232,7 @@ mod tests {
     #[track_caller]
     fn assert_request_round_trips<M: std::fmt::Debug>(message: &M)
     where
-        RaftWireFormat: FieldFormat<M>,
+        RaftWireFormat: CustomFieldCodec<M>,
     {
         let (to, again) = decode_request::<M>(encode_request(TO, message)).unwrap();
         assert_eq!(to, TO);
@@ -241,7 +243,7 @@ mod tests {
     #[track_caller]
     fn assert_response_round_trips<M: std::fmt::Debug>(message: &M)
     where
-        RaftWireFormat: FieldFormat<M>,
+        RaftWireFormat: CustomFieldCodec<M>,
     {
         let bytes = encode_response(message);
         let again = decode_response::<M>(bytes.clone()).unwrap();
@@ -368,13 +370,13 @@ mod tests {
     }
 
     #[test]
-    fn impossible_memberships_are_refused() {
+    fn decoding_refuses_impossible_raft_memberships() {
         let twice = [1, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1];
-        FieldFormat::<RaftMembership>::get(&RaftWireFormat, &mut Bytes::copy_from_slice(&twice)).unwrap_err();
+        CustomFieldCodec::<RaftMembership>::get(&RaftWireFormat, &mut Bytes::copy_from_slice(&twice)).unwrap_err();
         let no_voters = [1, 0, 0, 0, 0];
-        FieldFormat::<RaftMembership>::get(&RaftWireFormat, &mut Bytes::copy_from_slice(&no_voters)).unwrap_err();
+        CustomFieldCodec::<RaftMembership>::get(&RaftWireFormat, &mut Bytes::copy_from_slice(&no_voters)).unwrap_err();
         let voter_without_node = [1, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0];
-        FieldFormat::<RaftMembership>::get(&RaftWireFormat, &mut Bytes::copy_from_slice(&voter_without_node))
+        CustomFieldCodec::<RaftMembership>::get(&RaftWireFormat, &mut Bytes::copy_from_slice(&voter_without_node))
             .unwrap_err();
         let blank_with_bytes = join_entry(LogPosition::default(), PayloadKind::Blank, "x".into());
         blank_with_bytes.unwrap_err();
@@ -388,7 +390,7 @@ mod tests {
         // What a state that has seen no membership writes.
         let mut bytes = BytesMut::new();
         RaftWireFormat.put(&RaftStoredMembership::default(), &mut bytes);
-        let none = FieldFormat::<RaftStoredMembership>::get(&RaftWireFormat, &mut bytes.freeze()).unwrap();
+        let none = CustomFieldCodec::<RaftStoredMembership>::get(&RaftWireFormat, &mut bytes.freeze()).unwrap();
         assert_eq!(none, RaftStoredMembership::default());
     }
 
@@ -403,12 +405,12 @@ mod tests {
         drop(decode_response::<VoteResponse<OpenraftTypeConfig>>(bytes.clone()));
         drop(decode_response::<TransferLeaderResponse<OpenraftTypeConfig>>(bytes.clone()));
         drop(decode_response::<SnapshotResponse<OpenraftTypeConfig>>(bytes.clone()));
-        drop(FieldFormat::<RaftStoredMembership>::get(&RaftWireFormat, &mut bytes.clone()));
+        drop(CustomFieldCodec::<RaftStoredMembership>::get(&RaftWireFormat, &mut bytes.clone()));
     }
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_as_raft_messages_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let mut versioned = vec![1];
             versioned.extend_from_slice(&bytes);
             decode_as_every_message(&bytes.into());
@@ -416,7 +418,7 @@ mod tests {
         }
 
         #[test]
-        fn a_damaged_append_never_panics(at in 0_usize..280, value in any::<u8>(), cut in 0_usize..281) {
+        fn decoding_a_damaged_append_request_never_panics(at in 0_usize..280, value in any::<u8>(), cut in 0_usize..281) {
             let mut bytes = encode_request(TO, &sample_append_request()).to_vec();
             let len = bytes.len();
             bytes[at % len] = value;

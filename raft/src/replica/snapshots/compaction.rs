@@ -1,6 +1,6 @@
 //! Keeps the shard's log within its bounds: snapshot, then purge (decisions 9 and 10).
 //!
-//! The log triggers it ([`SnapshotDemand`]) when a shard's log since its last snapshot is as large as the snapshot, or
+//! The log triggers it ([`GroupsDueForSnapshot`]) when a shard's log since its last snapshot is as large as the snapshot, or
 //! when old entries pin the oldest segment of an overlong log. Safety comes from the order: the snapshot is durable and
 //! verified before openraft learns of it, and only then is the log purged, up to the older of the two retained
 //! snapshots. A node's shards compact in turn.
@@ -16,7 +16,7 @@
 //! ([`ReplicaNetwork::set_retention_start`]) and it gets the snapshot instead: perhaps repeatedly under heavy writes,
 //! and the log again once they ease.
 //!
-//! [`ReplicaNetwork::set_retention_start`]: crate::replica::network::Network::keep_from
+//! [`ReplicaNetwork::set_retention_start`]: crate::replica::network::ReplicaNetwork::set_retention_start
 //!
 //! # Scheduling
 //!
@@ -47,7 +47,7 @@ use crate::replica::Shard;
 use crate::replica::types::to_log_position;
 use crate::snapshot::SnapshotError;
 use crate::sys::runtime::watch;
-use crate::wal::SnapshotDemand;
+use crate::wal::GroupsDueForSnapshot;
 
 /// Minimum interval between a shard's snapshots, so that a log that cannot shrink (another shard pins it) does not keep
 /// the disk busy.
@@ -82,7 +82,7 @@ impl SnapshotRequestHandle {
 pub(crate) async fn run_compaction(
     shard: Shard,
     turns: SnapshotQueue,
-    mut pressure: watch::FifoWatchReceiver<SnapshotDemand>,
+    mut pressure: watch::FifoWatchReceiver<GroupsDueForSnapshot>,
     mut askers: mpsc::Receiver<SnapshotRequestWaiter>,
 ) {
     let group = shard.group();
@@ -129,7 +129,7 @@ pub(crate) async fn run_compaction(
 }
 
 /// Drops the streams of followers that pin the log when it runs low on space, until it closes.
-pub(crate) async fn drop_slow_followers(shard: Shard, mut pressure: watch::FifoWatchReceiver<SnapshotDemand>) {
+pub(crate) async fn drop_slow_followers(shard: Shard, mut pressure: watch::FifoWatchReceiver<GroupsDueForSnapshot>) {
     let group = shard.group();
     while pressure.wait_for(|pressure| pressure.includes(group)).await.is_ok() {
         if shard.log().is_low_on_space() {
@@ -143,7 +143,7 @@ pub(crate) async fn drop_slow_followers(shard: Shard, mut pressure: watch::FifoW
 /// Waits for the permit of `group`, with priority as soon as it is under log pressure. `None`: the log is closed.
 pub(crate) async fn acquire_snapshot_permit(
     turns: &SnapshotQueue,
-    pressure: &mut watch::FifoWatchReceiver<SnapshotDemand>,
+    pressure: &mut watch::FifoWatchReceiver<GroupsDueForSnapshot>,
     group: GroupId,
 ) -> Option<SnapshotPermit> {
     let pressed = async {

@@ -12,7 +12,7 @@
 
 use bytes::Bytes;
 use steadfast_codec::types::{GroupId, LogPosition, ReplicaId};
-use steadfast_codec::{ByteSink, ByteSource, DecodeError, FieldFormat, layout, limits};
+use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, layout, limits};
 
 use super::ShardSnapshots;
 use super::snapshot_data::SnapshotData;
@@ -51,7 +51,7 @@ pub(crate) enum SnapshotFetchError {
 layout!(struct FetchManifestRequest as RaftWireFormat { at_least });
 layout!(struct FetchChunkRequest as RaftWireFormat { position, number });
 
-impl FieldFormat<FetchChunkResponse> for RaftWireFormat {
+impl CustomFieldCodec<FetchChunkResponse> for RaftWireFormat {
     fn put(&self, chunk: &FetchChunkResponse, out: &mut impl ByteSink) {
         out.put_raw(&chunk.0);
     }
@@ -99,7 +99,7 @@ async fn send_fetch_request<A>(
     body: Bytes,
 ) -> Result<A, SnapshotFetchError>
 where
-    RaftWireFormat: FieldFormat<A>,
+    RaftWireFormat: CustomFieldCodec<A>,
 {
     let waiting = peer.request(kind, group, body).map_err(|error| SnapshotFetchError::Peer(error.to_string()))?;
     let response = match tokio::time::timeout(limits::CHUNK_RESPONSE_TIMEOUT, waiting).await {
@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fetch_messages_match_golden_bytes() {
+    fn snapshot_fetch_messages_match_golden_bytes() {
         let leader = ReplicaId::new(NodeId(2), 1);
         let position = LogPosition { term: LeaderTerm { number: 5, leader }, index: 7 };
         let to = ReplicaId::new(NodeId(3), 1);

@@ -22,19 +22,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use openraft::storage::Snapshot;
 use steadfast_codec::types::{GroupId, LogPosition};
-use steadfast_codec::{DecodeError, Encode, FieldFormat, WithFormat, limits};
+use steadfast_codec::{CustomFieldCodec, DecodeError, Encode, ValueWithCodec, limits};
 use steadfast_state::machine::ShardStateMachine;
-use steadfast_state::machine::content::{StateLoadError, StateLoader};
+use steadfast_state::machine::content::{SnapshotStateLoader, StateLoadError};
 
 pub use self::opening::{OfflineReplica, RecoveredShardState, ShardRecoveryError};
 use self::snapshot_data::SnapshotData;
-use super::content::{AppliedMembership, ReplicaContent};
+use super::content::{AppliedMembership, AppliedReplicaState};
 use super::rpc::snapshot_meta;
 use super::types::OpenraftTypeConfig;
 use crate::mutant::Mutant;
 use crate::replica::rpc::RaftWireFormat;
 use crate::snapshot::{
-    self, DiskThread, SnapshotChunkHasher, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore,
+    self, DiskIoThreadMode, SnapshotChunkHasher, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore,
     SnapshotWriter,
 };
 use crate::wal::GroupLog;
@@ -79,7 +79,7 @@ impl ShardSnapshots {
         }
     }
 
-    pub(crate) fn blocking_thread(&self) -> DiskThread {
+    pub(crate) fn blocking_thread(&self) -> DiskIoThreadMode {
         self.store.blocking_thread()
     }
 
@@ -90,7 +90,7 @@ impl ShardSnapshots {
     /// Writes, publishes and checks a snapshot, then drops all but it and the previous verified one.
     ///
     /// On error, the earlier snapshots are unchanged.
-    pub(crate) async fn save(&self, mut content: ReplicaContent) -> Result<LogPosition, SnapshotError> {
+    pub(crate) async fn save(&self, mut content: AppliedReplicaState) -> Result<LogPosition, SnapshotError> {
         if Mutant::SnapshotMissesLast.is_enabled()
             && let Some(before) = lock(&self.mutant_previous_state).clone()
         {
@@ -261,7 +261,7 @@ impl ShardSnapshots {
 
     /// Reads a snapshot whole, after making sure that it is kept here: what a replica has applied
     /// must outlive the log that it replaces.
-    pub(crate) async fn install(&self, data: SnapshotData) -> Result<ReplicaContent, SnapshotError> {
+    pub(crate) async fn install(&self, data: SnapshotData) -> Result<AppliedReplicaState, SnapshotError> {
         let _turn = self.write_lock.lock().await;
         let manifest = data.manifest().clone();
         let position = manifest.position;
@@ -283,7 +283,7 @@ impl ShardSnapshots {
     }
 
     /// Reads a snapshot whole, and checks all of it.
-    async fn load(&self, data: SnapshotData) -> Result<ReplicaContent, SnapshotError> {
+    async fn load(&self, data: SnapshotData) -> Result<AppliedReplicaState, SnapshotError> {
         let SnapshotManifest { position, bytes, .. } = *data.manifest();
         let content = data.with_reader(load_and_verify).await?;
         self.mark_verified(position, bytes).await?;
@@ -291,7 +291,7 @@ impl ShardSnapshots {
     }
 
     /// Loads a snapshot whose manifest is not known yet. It is opened once, because opening copies it.
-    async fn load_at(&self, position: LogPosition) -> Result<ReplicaContent, SnapshotError> {
+    async fn load_at(&self, position: LogPosition) -> Result<AppliedReplicaState, SnapshotError> {
         let (store, group) = (Arc::clone(&self.store), self.group);
         let read = move || {
             let mut reader = store.open_reader(group, position)?;
@@ -365,16 +365,16 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn load_and_verify(reader: &mut dyn SnapshotReader) -> Result<ReplicaContent, SnapshotError> {
-    let (manifest, mut loader) = (reader.manifest().clone(), StateLoader::default());
+fn load_and_verify(reader: &mut dyn SnapshotReader) -> Result<AppliedReplicaState, SnapshotError> {
+    let (manifest, mut loader) = (reader.manifest().clone(), SnapshotStateLoader::default());
     snapshot::read_all_chunks(reader, |chunk| loader.feed(&chunk).map_err(|error| load_error(&manifest, error)))?;
     finish_load(loader, &manifest)
 }
 
-fn finish_load(loader: StateLoader, manifest: &SnapshotManifest) -> Result<ReplicaContent, SnapshotError> {
+fn finish_load(loader: SnapshotStateLoader, manifest: &SnapshotManifest) -> Result<AppliedReplicaState, SnapshotError> {
     let state = loader.finish().map_err(|error| load_error(manifest, error))?;
     let membership = decode_membership(manifest).map_err(|error| damaged_error(manifest, error.to_string()))?;
-    Ok(ReplicaContent { state, position: Some(manifest.position), membership })
+    Ok(AppliedReplicaState { state, position: Some(manifest.position), membership })
 }
 
 fn load_error(manifest: &SnapshotManifest, error: StateLoadError) -> SnapshotError {
@@ -402,7 +402,7 @@ fn write_snapshot(
     store: &dyn SnapshotStore,
     group: GroupId,
     position: LogPosition,
-    content: &ReplicaContent,
+    content: &AppliedReplicaState,
 ) -> Result<(SnapshotManifest, bool), SnapshotError> {
     let mut writer = store.create_writer(group, position)?;
     let mut tally = SnapshotChunkHasher::default();
@@ -411,12 +411,12 @@ fn write_snapshot(
         tally.add_chunk(&chunk);
         writer.write_chunk(&chunk)?;
         unpaused_bytes += chunk.len();
-        if limits::SNAPSHOT_PACE_BYTES <= unpaused_bytes && store.blocking_thread() == DiskThread::Blocking {
+        if limits::SNAPSHOT_PACE_BYTES <= unpaused_bytes && store.blocking_thread() == DiskIoThreadMode::Blocking {
             unpaused_bytes = 0;
             pacing_sleep();
         }
     }
-    let manifest = tally.to_manifest(group, position, WithFormat(RaftWireFormat, &content.membership).to_bytes());
+    let manifest = tally.to_manifest(group, position, ValueWithCodec(RaftWireFormat, &content.membership).to_bytes());
     let is_checked = writer.publish(&manifest)?;
     Ok((manifest, is_checked))
 }
@@ -441,7 +441,7 @@ mod tests {
     use crate::snapshot::PlainSnapshotStore;
     use crate::sys::disk::{Disk, SimDisk};
     use crate::sys::runtime::{self, Task};
-    use crate::wal::{self, LogEntry, ReadOnlyWal, WalConfig, WalEntryPayload, WalLocation, WalOpenMode};
+    use crate::wal::{self, LogEntry, ReadOnlyWal, WalConfig, WalDirectoryAndIdentity, WalEntryPayload, WalOpenMode};
 
     const GROUP: GroupId = GroupId::first_attempt(ShardId(1));
 
@@ -456,8 +456,8 @@ mod tests {
         LogPosition { term: LeaderTerm { number: 1, leader: ReplicaId::new(NodeId(1), 1) }, index }
     }
 
-    fn content_at(index: u64) -> ReplicaContent {
-        ReplicaContent { position: Some(position_at(index)), ..ReplicaContent::default() }
+    fn content_at(index: u64) -> AppliedReplicaState {
+        AppliedReplicaState { position: Some(position_at(index)), ..AppliedReplicaState::default() }
     }
 
     /// Runs `test` over a log of entries 0 to 9.
@@ -472,7 +472,12 @@ mod tests {
             let shared: Arc<dyn Disk> = Arc::new(disk.clone());
             let directory = PathBuf::from("/data/log");
             shared.create_dir_all(&directory).expect("there is room");
-            let place = WalLocation { disk: Arc::clone(&shared), directory, id: DirectoryId(1), boot: BootNumber(1) };
+            let place = WalDirectoryAndIdentity {
+                disk: Arc::clone(&shared),
+                directory,
+                id: DirectoryId(1),
+                boot: BootNumber(1),
+            };
             let config = WalConfig { segment_bytes: 1 << 20, segments_max: 4, memory_bytes_max: 8 << 20 };
             let (wal, writer) = wal::open_wal(&place, WalOpenMode::Create, config).expect("the directory is new");
             let _writer = runtime::spawn(writer.run_task(|| Duration::from_millis(1)));
@@ -547,7 +552,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_saves_leave_one_intact_snapshot() {
+    fn concurrent_snapshot_saves_leave_one_intact_snapshot() {
         with_fixture(|bench| async move {
             let save = || bench.snapshots.save(content_at(4));
             let (one, other) = tokio::join!(save(), save());

@@ -13,7 +13,7 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{GroupId, LogPosition};
 
 use super::{ShardSnapshots, load_and_verify};
-use crate::replica::content::{CommittedEntry, ReplicaContent};
+use crate::replica::content::{AppliedReplicaState, CommittedEntry};
 use crate::replica::log::to_raft_entry;
 use crate::replica::snapshots::compaction::SnapshotQueue;
 use crate::snapshot::{SnapshotError, SnapshotStore};
@@ -22,7 +22,7 @@ use crate::wal::{LogEntry, ReadOnlyWal, WalClosedError};
 #[derive(Debug)]
 pub enum RecoveredShardState {
     /// A snapshot, or none where none is needed, and the log that follows it.
-    Content(Box<ReplicaContent>),
+    Content(Box<AppliedReplicaState>),
     /// The log was purged, and no matching snapshot is readable: fetch one from a peer.
     SnapshotMissing,
 }
@@ -81,16 +81,16 @@ impl ShardSnapshots {
             return Ok(RecoveredShardState::SnapshotMissing);
         }
         self.log.record_snapshot(None, 0).await.map_err(|closed| refuse(closed.into()))?;
-        self.start_log_and_replay(ReplicaContent::default()).await.map_err(refuse)
+        self.start_log_and_replay(AppliedReplicaState::default()).await.map_err(refuse)
     }
 
-    async fn start_log_and_replay(&self, content: ReplicaContent) -> io::Result<RecoveredShardState> {
+    async fn start_log_and_replay(&self, content: AppliedReplicaState) -> io::Result<RecoveredShardState> {
         self.log.start_from_snapshot(content.position).await?;
         Ok(RecoveredShardState::Content(Box::new(self.replay_committed(content).await?)))
     }
 }
 
-impl ReplicaContent {
+impl AppliedReplicaState {
     /// Applies entries, the first of which has the index `from`. Returns the index after the last.
     pub(super) fn apply_log_entries(&mut self, from: u64, entries: Vec<LogEntry>) -> io::Result<u64> {
         let mut next = from;
@@ -112,7 +112,7 @@ impl ReplicaContent {
 
 impl ShardSnapshots {
     /// Applies the entries after `content` that are known to be committed.
-    pub(super) async fn replay_committed(&self, mut content: ReplicaContent) -> io::Result<ReplicaContent> {
+    pub(super) async fn replay_committed(&self, mut content: AppliedReplicaState) -> io::Result<AppliedReplicaState> {
         let state = self.log.state();
         let end = state.committed.min(state.last).map_or(0, |last| last.index + 1);
         let mut next = content.position.map_or(0, |position| position.index + 1);
@@ -129,7 +129,7 @@ impl ShardSnapshots {
 #[derive(Debug)]
 pub struct OfflineReplica {
     /// The state, and the last entry that it reflects.
-    pub content: ReplicaContent,
+    pub content: AppliedReplicaState,
     /// The last entry that the replica knew to be committed.
     pub committed: Option<LogPosition>,
     /// How many entries of its log come after that one. They may be on a majority or only on this replica;

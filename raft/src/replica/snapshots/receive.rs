@@ -31,7 +31,7 @@ use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRef
 
 /// The incoming transfer, if any. A new one replaces a stalled one.
 #[derive(Debug, Default)]
-pub(crate) struct SnapshotReceiveSlot {
+pub(crate) struct IncomingSnapshotSlot {
     /// Fair, so chunks that arrive in order are written in order.
     transfer: tokio::sync::Mutex<Option<IncomingSnapshotTransfer>>,
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 
-use crate::snapshot::{DiskThread, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore};
+use crate::snapshot::{DiskIoThreadMode, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore};
 
 /// A published snapshot that can be read chunk by chunk. Cheap to clone.
 #[derive(Clone)]
@@ -20,7 +20,7 @@ struct LazySnapshotReader {
     /// Opened when the first chunk is asked for: opening may cost as much as reading everything.
     /// Reading moves a cursor, so one chunk is read at a time.
     opened: Mutex<Option<Box<dyn SnapshotReader>>>,
-    thread: DiskThread,
+    thread: DiskIoThreadMode,
 }
 
 impl SnapshotData {
@@ -106,7 +106,7 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().build();
         runtime.expect("a runtime needs nothing").block_on(async {
             let opened: Box<dyn SnapshotReader> = Box::new(DropThreadReporter(told));
-            drop(LazySnapshotReader { opened: Mutex::new(Some(opened)), thread: DiskThread::Blocking });
+            drop(LazySnapshotReader { opened: Mutex::new(Some(opened)), thread: DiskIoThreadMode::Blocking });
         });
         assert_ne!(closed.recv(), Ok(thread::current().id()));
     }

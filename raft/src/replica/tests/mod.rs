@@ -20,10 +20,10 @@ use tokio::time::{Instant, sleep};
 use self::proposals::{
     ME, REPLICA, TIMERS, node_address, open_replica, run_simulated, start_transport, wal_with_sync_latency,
 };
-use super::content::ReplicaContent;
+use super::content::AppliedReplicaState;
 use super::log::RaftLogStore;
 use super::log_time::PeerClockSamples;
-use super::machine::{ReplicaState, StateMachineAdapter};
+use super::machine::{SharedReplicaState, StateMachineAdapter};
 use super::rpc::messages::{decode_request, encode_response};
 use super::snapshots::ShardSnapshots;
 use super::snapshots::compaction::{SnapshotQueue, acquire_snapshot_permit};
@@ -32,14 +32,16 @@ use super::types::OpenraftTypeConfig;
 use super::write::capacity::NodeMemoryCapacity;
 use super::write::propose::{self, ProposalError};
 use super::{ProposalPacer, Shard};
-use crate::snapshot::{DiskThread, PlainSnapshotStore, SnapshotStore};
+use crate::snapshot::{DiskIoThreadMode, PlainSnapshotStore, SnapshotStore};
 use crate::sys::clock::SimClock;
 use crate::sys::disk::{Disk, SimDisk};
 use crate::sys::net::sim::SimNetwork;
 use crate::sys::runtime::{self, Task, watch};
 use crate::transport::PeerRequestHandler;
 use crate::transport::frame::PeerRequestKind;
-use crate::wal::{self, LogEntry, SnapshotDemand, WalConfig, WalEntryPayload, WalLocation, WalOpenMode};
+use crate::wal::{
+    self, GroupsDueForSnapshot, LogEntry, WalConfig, WalDirectoryAndIdentity, WalEntryPayload, WalOpenMode,
+};
 
 mod proposals;
 mod receive;
@@ -61,7 +63,8 @@ impl StoreBuilder<OpenraftTypeConfig, RaftLogStore, StateMachineAdapter, Task<st
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
         let directory = PathBuf::from("/data/log");
         disk.create_dir_all(&directory).expect("a simulated disk has room");
-        let place = WalLocation { disk: Arc::clone(&disk), directory, id: DirectoryId(1), boot: BootNumber(1) };
+        let place =
+            WalDirectoryAndIdentity { disk: Arc::clone(&disk), directory, id: DirectoryId(1), boot: BootNumber(1) };
         let config = WalConfig { segment_bytes: 16 << 20, segments_max: 4, memory_bytes_max: 64 << 20 };
         let (wal, writer) = wal::open_wal(&place, WalOpenMode::Create, config).expect("the directory is new");
         let log = wal.group_log(GROUP);
@@ -70,10 +73,10 @@ impl StoreBuilder<OpenraftTypeConfig, RaftLogStore, StateMachineAdapter, Task<st
         let clock = Arc::new(SimClock::new(1_000_000));
         let time = Arc::new(ShardClock::new(NodeId(1), clock, Arc::<Mutex<PeerClockSamples>>::default()));
         let machine = StateMachineAdapter {
-            replica: Arc::new(ReplicaState::new(
+            replica: Arc::new(SharedReplicaState::new(
                 GROUP,
-                ReplicaContent::default(),
-                DiskThread::Runtime,
+                AppliedReplicaState::default(),
+                DiskIoThreadMode::Runtime,
                 NodeMemoryCapacity::default(),
                 1 << 20,
             )),
@@ -247,10 +250,10 @@ async fn queued_snapshot_gets_priority_when_its_log_fills() {
     for one in &mut asked {
         assert!(poll!(one).is_pending());
     }
-    let (pressure, mut pressed) = watch::channel(SnapshotDemand::default());
+    let (pressure, mut pressed) = watch::channel(GroupsDueForSnapshot::default());
     let mut waits = Box::pin(acquire_snapshot_permit(&turns, &mut pressed, GROUP));
     assert!(poll!(&mut waits).is_pending());
-    pressure.send_replace(SnapshotDemand { due: vec![GROUP], ..SnapshotDemand::default() });
+    pressure.send_replace(GroupsDueForSnapshot { due: vec![GROUP], ..GroupsDueForSnapshot::default() });
     assert!(poll!(&mut waits).is_pending());
     drop(turn);
     let [first, mut second, _third] = asked;
@@ -258,7 +261,7 @@ async fn queued_snapshot_gets_priority_when_its_log_fills() {
     assert!((&mut second).now_or_never().is_none(), "the pressed one is next");
     assert!(waits.await.is_some());
     // A closed log needs no compaction.
-    pressure.send_replace(SnapshotDemand::default());
+    pressure.send_replace(GroupsDueForSnapshot::default());
     drop((pressure, second));
     assert!(acquire_snapshot_permit(&turns, &mut pressed, GROUP).await.is_none());
 }

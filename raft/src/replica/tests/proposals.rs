@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{
-    ClusterId, Key, LeaderTerm, MapEpoch, ReleaseVersion, ReplicaId, Slot, Value, WalSequence,
+    ClusterId, Key, LeaderTerm, ReleaseVersion, ReplicaId, Slot, SlotMapEpoch, Value, WalSequence,
 };
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::eviction::EvictionPolicy;
-use steadfast_state::entry::request::{BatchOptions, KeyCommand, WriteRequest};
+use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
 use steadfast_state::entry::{LogCommand, codec};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -19,7 +19,7 @@ use crate::replica::{RaftTimers, Shard, ShardOpenParams};
 use crate::sys::net::PeerAddress;
 use crate::sys::net::sim::SimNetwork;
 use crate::transport::boots::BootChain;
-use crate::transport::exchange::StatusExchange;
+use crate::transport::exchange::PeerStatusMessage;
 use crate::transport::hello::{ClusterMemberId, HandshakeInfo};
 use crate::transport::{PeerRequestHandler, PeerTransport, TransportCallbacks};
 use crate::wal::Wal;
@@ -35,7 +35,7 @@ pub(super) const TIMERS: RaftTimers = RaftTimers {
 pub(super) fn wal_with_sync_latency(sync_latency: Duration) -> Wal {
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
     let directory = PathBuf::from("/log");
-    let place = WalLocation { disk, directory, id: DirectoryId(1), boot: BootNumber(1) };
+    let place = WalDirectoryAndIdentity { disk, directory, id: DirectoryId(1), boot: BootNumber(1) };
     let config = WalConfig { segment_bytes: 64 << 20, segments_max: 4, memory_bytes_max: 64 << 20 };
     let (wal, writer) = wal::open_wal(&place, WalOpenMode::Create, config).unwrap();
     runtime::spawn(writer.run_task(move || sync_latency));
@@ -60,7 +60,7 @@ pub(super) async fn start_transport(fabric: &SimNetwork, node: NodeId, handle: P
         is_newer_than_map: Arc::new(|_| false),
         handshake_info: Arc::new(move || presented.clone()),
         accept: Arc::new(|_| Ok(())),
-        make_exchange: Arc::new(StatusExchange::default),
+        make_exchange: Arc::new(PeerStatusMessage::default),
         on_exchange: Arc::new(|_, _| Ok(())),
         on_peer_lost: Arc::new(|_| ()),
         handle,
@@ -87,7 +87,7 @@ pub(super) async fn open_replica(number: u32, wal: &Wal, pacer: &ProposalPacer, 
         timers: TIMERS,
         snapshots: ShardSnapshots::new(group, store, log.clone()),
         log,
-        content: ReplicaContent::default(),
+        content: AppliedReplicaState::default(),
         network: ReplicaNetwork::new(transport, group, REPLICA, Arc::new(|_| ())),
         time: Arc::new(time),
         longest_lease: TIMERS.election_max,
@@ -110,7 +110,7 @@ async fn single_replica_shard(number: u32, wal: &Wal, pacer: &ProposalPacer) -> 
         sleep(Duration::from_millis(10)).await;
     }
     let all = Slot::new(0).unwrap()..=Slot::new(16_383).unwrap();
-    let own = submit(&shard, wal, LogCommand::OwnSlots { slots: vec![all], epoch: MapEpoch(1) });
+    let own = submit(&shard, wal, LogCommand::OwnSlots { slots: vec![all], epoch: SlotMapEpoch(1) });
     own.reply.await.unwrap().unwrap();
     shard
 }
@@ -220,7 +220,7 @@ async fn a_command_withdrawn_in_the_queue_is_never_applied() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_tick_moves_time_on_without_commands() {
+async fn tick_entry_advances_log_time_without_changing_the_revision() {
     run_simulated(async {
         let wal = wal_with_sync_latency(Duration::from_millis(1));
         let shard = single_replica_shard(1, &wal, &ProposalPacer::default()).await;
@@ -280,7 +280,7 @@ async fn replica_halts_at_an_entry_from_a_later_release() {
     let made_up = RedisCall { operation: 60_000, args: vec!["k".into()] };
     let later = ReleaseVersion { minor: ReleaseVersion::LATEST.minor + 1, ..ReleaseVersion::LATEST };
     let batch = |calls: Vec<RedisCall>, release| {
-        WriteRequest::batch(Vec::new(), calls, BatchOptions { release, ..Default::default() })
+        WriteRequest::batch(Vec::new(), calls, BatchExecutionContext { release, ..Default::default() })
     };
     for (batch, why) in [
         (batch(vec![made_up], ReleaseVersion::FIRST), "operation 60000 is unknown"),
@@ -303,7 +303,7 @@ async fn replica_halts_at_an_entry_from_a_later_release() {
 
 /// Since then the shard may have grown under another leader, and that budget would evict it all.
 #[tokio::test(start_paused = true)]
-async fn a_memory_budget_ends_with_its_term() {
+async fn eviction_budget_applies_only_in_the_term_it_was_set_in() {
     run_simulated(async {
         let wal = wal_with_sync_latency(Duration::from_millis(1));
         let shard = single_replica_shard(1, &wal, &ProposalPacer::default()).await;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use openraft::raft::SnapshotResponse;
 use steadfast_codec::types::{LeaderTerm, Vote};
-use steadfast_codec::{Encode, WithFormat};
+use steadfast_codec::{Encode, ValueWithCodec};
 
 use super::*;
 use crate::replica::rpc::RaftWireFormat;
@@ -49,11 +49,11 @@ async fn append_entries(shard: Shard, indexes: std::ops::Range<u64>, committed: 
 
 /// Sends the snapshot at `index`, and returns the vote in the reply.
 async fn send_snapshot(shard: &Shard, vote: RaftVote, index: u64) -> RaftVote {
-    let (content, mut tally) = (ReplicaContent::default(), SnapshotChunkHasher::default());
+    let (content, mut tally) = (AppliedReplicaState::default(), SnapshotChunkHasher::default());
     let chunks: Vec<_> = content.state.snapshot_chunks().collect();
     chunks.iter().for_each(|chunk| tally.add_chunk(chunk));
     let manifest =
-        tally.to_manifest(GROUP, position_at(index), WithFormat(RaftWireFormat, &content.membership).to_bytes());
+        tally.to_manifest(GROUP, position_at(index), ValueWithCodec(RaftWireFormat, &content.membership).to_bytes());
     let begin = encode_request(REPLICA, &SnapshotBeginRequest { transfer: 1, vote, manifest });
     shard.handle_snapshot_message(PeerRequestKind::SnapshotBegin, begin).await.unwrap();
     for (number, bytes) in (0..).zip(chunks) {

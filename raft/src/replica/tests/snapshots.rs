@@ -7,19 +7,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{
-    BootNumber, DirectoryId, Key, LeaderTerm, LogPosition, LogTime, MapEpoch, NodeId, ReplicaId, Slot, Value,
+    BootNumber, DirectoryId, Key, LeaderTerm, LogPosition, LogTime, NodeId, ReplicaId, Slot, SlotMapEpoch, Value,
 };
 use steadfast_state::entry::request::KeyCommand;
-use steadfast_state::entry::{CommandEntry, LogCommand};
+use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
 
 use super::GROUP;
-use crate::replica::content::ReplicaContent;
+use crate::replica::content::AppliedReplicaState;
 use crate::replica::snapshots::compaction::SnapshotQueue;
 use crate::replica::snapshots::{RecoveredShardState, ShardSnapshots};
 use crate::snapshot::PlainSnapshotStore;
 use crate::sys::disk::{Disk, SimDisk};
 use crate::sys::runtime;
-use crate::wal::{self, GroupLog, LogEntry, Wal, WalConfig, WalEntryPayload, WalLocation, WalOpenMode};
+use crate::wal::{self, GroupLog, LogEntry, Wal, WalConfig, WalDirectoryAndIdentity, WalEntryPayload, WalOpenMode};
 
 /// A shard's log and snapshots on a disk that can be damaged.
 struct SnapshotRecoveryFixture {
@@ -33,7 +33,7 @@ struct SnapshotRecoveryFixture {
 impl SnapshotRecoveryFixture {
     fn open(disk: SimDisk, boot: u64, start: WalOpenMode) -> Self {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let place = WalLocation {
+        let place = WalDirectoryAndIdentity {
             disk: Arc::clone(&shared),
             directory: PathBuf::from("/data/log"),
             id: DirectoryId(1),
@@ -56,7 +56,7 @@ impl SnapshotRecoveryFixture {
         Self::open(self.disk, 2, WalOpenMode::Reopen)
     }
 
-    async fn append_and_apply(&self, content: &mut ReplicaContent, index: u64) {
+    async fn append_and_apply(&self, content: &mut AppliedReplicaState, index: u64) {
         let from = self.log.state().last.map_or(0, |last| last.index + 1);
         for index in from..=index {
             let bytes = steadfast_state::entry::codec::encode_entry(&entry_at(index));
@@ -84,15 +84,15 @@ fn position_at(index: u64) -> LogPosition {
     LogPosition { term: LeaderTerm { number: 1, leader: ReplicaId::new(NodeId(1), 1) }, index }
 }
 
-fn entry_at(index: u64) -> CommandEntry {
+fn entry_at(index: u64) -> CommandBatchLogEntry {
     let slots = Slot::new(0).expect("a slot")..=Slot::new(Slot::COUNT - 1).expect("a slot");
     let key = Key::try_from(Bytes::from(format!("k{index}"))).expect("a short key");
     let value = Value::try_from(Bytes::from_static(b"v")).expect("a short value");
     let commands = match index {
-        0 => vec![LogCommand::OwnSlots { slots: vec![slots], epoch: MapEpoch(1) }],
+        0 => vec![LogCommand::OwnSlots { slots: vec![slots], epoch: SlotMapEpoch(1) }],
         _ => vec![LogCommand::Write(KeyCommand::Put { key, value, ttl: None }.into())],
     };
-    CommandEntry { stamp: LogTime(1_000 + index), expired_max: 1, eviction: None, commands }
+    CommandBatchLogEntry { stamp: LogTime(1_000 + index), expired_max: 1, eviction: None, commands }
 }
 
 fn run_simulated<F: Future<Output = ()>>(test: F) {
@@ -105,7 +105,7 @@ fn run_simulated<F: Future<Output = ()>>(test: F) {
 }
 
 /// Replays what the log has above `content`.
-fn replay_log(mut content: ReplicaContent, log: &GroupLog) -> ReplicaContent {
+fn replay_log(mut content: AppliedReplicaState, log: &GroupLog) -> AppliedReplicaState {
     for LogEntry { position, payload } in log.entries_in(0..u64::MAX) {
         if content.position < Some(position)
             && let WalEntryPayload::Normal(bytes) = payload
@@ -121,7 +121,7 @@ fn replay_log(mut content: ReplicaContent, log: &GroupLog) -> ReplicaContent {
 fn log_floor_follows_the_older_of_two_kept_snapshots() {
     run_simulated(async {
         let bench = SnapshotRecoveryFixture::open(SimDisk::new(1), 1, WalOpenMode::Create);
-        let mut content = ReplicaContent::default();
+        let mut content = AppliedReplicaState::default();
         for (index, floor) in [(10, None), (20, Some(10)), (30, Some(20))] {
             bench.append_and_apply(&mut content, index).await;
             let saved = bench.snapshots.save(content.clone()).await.expect("there is room");
@@ -138,7 +138,7 @@ fn log_floor_follows_the_older_of_two_kept_snapshots() {
 fn damaged_snapshot_is_replaced_by_the_older_one_and_its_log() {
     run_simulated(async {
         let bench = SnapshotRecoveryFixture::open(SimDisk::new(2), 1, WalOpenMode::Create);
-        let mut content = ReplicaContent::default();
+        let mut content = AppliedReplicaState::default();
         for index in [10, 20] {
             bench.append_and_apply(&mut content, index).await;
             bench.snapshots.save(content.clone()).await.expect("there is room");
@@ -162,7 +162,7 @@ fn damaged_snapshot_is_replaced_by_the_older_one_and_its_log() {
 fn replica_with_only_damaged_snapshots_must_fetch_from_a_peer() {
     run_simulated(async {
         let bench = SnapshotRecoveryFixture::open(SimDisk::new(3), 1, WalOpenMode::Create);
-        let mut content = ReplicaContent::default();
+        let mut content = AppliedReplicaState::default();
         for index in [10, 20, 30] {
             bench.append_and_apply(&mut content, index).await;
             bench.snapshots.save(content.clone()).await.expect("there is room");

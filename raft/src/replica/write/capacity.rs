@@ -126,7 +126,7 @@ impl NodeMemoryCapacity {
     pub(crate) fn divide_budgets(
         &self,
         replicas: impl FnOnce(EvictionPolicy) -> Vec<ReplicaMemoryUsage>,
-    ) -> Option<Vec<MemoryBudget>> {
+    ) -> Option<Vec<ReplicaGrowthBudget>> {
         let Some((policy, bytes_max)) = self.enforced_limit() else {
             self.0.cold_bytes.store(0, Ordering::Relaxed);
             return None;
@@ -145,7 +145,7 @@ impl NodeMemoryCapacity {
             } else {
                 (free / replicas.len() as u64, proportional_share(needed, it.evictable_bytes, cold_bytes))
             };
-            MemoryBudget { growth: more.checked_signed_diff(less).unwrap_or(i64::MAX), is_warm }
+            ReplicaGrowthBudget { growth: more.checked_signed_diff(less).unwrap_or(i64::MAX), is_warm }
         };
         Some(replicas.iter().map(budget).collect())
     }
@@ -163,7 +163,7 @@ pub(crate) struct ReplicaMemoryUsage {
 
 /// What a replica may hold until the next budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MemoryBudget {
+pub(crate) struct ReplicaGrowthBudget {
     /// By how much it may grow, or must shrink. It is a delta because a replica that is still catching up is small, and
     /// the others must not shrink to its size.
     pub growth: i64,

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 
 use super::capacity::ReplicaMemoryUsage;
 use crate::replica::Shard;
-use crate::replica::machine::ReplicaState;
+use crate::replica::machine::SharedReplicaState;
 
 /// For how many reporting intervals a node's growth limit is valid.
 const BUDGET_VALID_INTERVALS: u32 = 3;
@@ -36,7 +36,7 @@ const COLD_KEYS_DIVISOR: usize = 8;
 /// A leader's view of memory budgets and recent reads.
 #[derive(Debug)]
 pub(crate) struct EvictionTracker {
-    replica: Arc<ReplicaState>,
+    replica: Arc<SharedReplicaState>,
     reports: Mutex<EvictionReports>,
     /// Whether a node recently limited growth: reads then matter even if this node has free memory.
     has_remote_budget: AtomicBool,
@@ -68,11 +68,11 @@ impl EvictionReports {
 }
 
 impl EvictionTracker {
-    pub(crate) fn new(replica: Arc<ReplicaState>) -> Self {
+    pub(crate) fn new(replica: Arc<SharedReplicaState>) -> Self {
         Self { replica, reports: Mutex::default(), has_remote_budget: false.into(), is_warm: false.into() }
     }
 
-    pub(crate) fn replica(&self) -> &Arc<ReplicaState> {
+    pub(crate) fn replica(&self) -> &Arc<SharedReplicaState> {
         &self.replica
     }
 

@@ -39,13 +39,13 @@ use tokio::time::{Instant, timeout_at};
 /// The pacer shared by a node's shards. Cheap to clone; clones share state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProposalPacer {
-    round: Arc<Mutex<PacerRound>>,
+    round: Arc<Mutex<ProposalPacerRound>>,
     /// Wakes waiters when the round is complete, is released, or gets a new deadline.
     changed: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
-struct PacerRound {
+struct ProposalPacerRound {
     number: u64,
     /// Commands queued at all shards.
     queued: usize,
@@ -108,12 +108,12 @@ impl ProposalPacer {
         self.lock_round().queued
     }
 
-    fn lock_round(&self) -> MutexGuard<'_, PacerRound> {
+    fn lock_round(&self) -> MutexGuard<'_, ProposalPacerRound> {
         self.round.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl PacerRound {
+impl ProposalPacerRound {
     fn expect_commands(&mut self, commands: usize, until: Instant) {
         self.expected = self.expected.max(self.queued) + commands;
         self.until = Some(until);
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lone_client_never_waits() {
+    async fn proposal_pacer_never_delays_a_lone_client() {
         let pacer = ProposalPacer::default();
         for _ in 0..100 {
             queue_commands(&pacer, 1);
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn round_waits_for_clients_that_just_got_replies() {
+    async fn pacer_round_waits_for_clients_that_just_got_replies() {
         let pacer = ProposalPacer::default();
         run_round(&pacer, 20).await;
         queue_commands(&pacer, 1);
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn alternating_clients_converge_into_one_round() {
+    async fn pacer_merges_alternating_clients_into_one_round() {
         let pacer = ProposalPacer::default();
         // Ten have an entry, ten wait for the next.
         queue_commands(&pacer, 10);
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn clients_that_did_not_return_are_not_expected_again() {
+    async fn pacer_stops_waiting_for_clients_that_did_not_return() {
         let pacer = ProposalPacer::default();
         run_round(&pacer, 20).await;
         queue_commands(&pacer, 1);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn round_waits_at_most_a_quarter_of_the_entry_latency() {
+    async fn pacer_round_waits_at_most_a_quarter_of_the_entry_latency() {
         for (took_ms, wait_ms) in [(8, 2), (4, 1), (800, 2)] {
             let pacer = ProposalPacer::default();
             queue_commands(&pacer, 20);
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn further_replies_do_not_extend_a_waiting_round() {
+    async fn further_replies_do_not_extend_a_waiting_pacer_round() {
         let pacer = ProposalPacer::default();
         queue_commands(&pacer, 1);
         pacer.record_replies(20, ENTRY);
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn command_after_the_round_deadline_is_released_at_once() {
+    async fn pacer_releases_a_command_after_the_round_deadline_at_once() {
         let pacer = ProposalPacer::default();
         run_round(&pacer, 20).await;
         tokio::time::advance(limits::ROUND_WAIT_MAX).await;
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn waiting_shards_are_released_together() {
+    async fn pacer_releases_waiting_shards_together() {
         let pacer = ProposalPacer::default();
         run_round(&pacer, 20).await;
         queue_commands(&pacer, 2);
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn later_shard_is_released_at_the_earlier_shards_deadline() {
+    async fn pacer_releases_a_later_shard_at_the_earlier_shards_deadline() {
         let pacer = ProposalPacer::default();
         run_round(&pacer, 20).await;
         queue_commands(&pacer, 2);
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn commands_dequeued_after_a_reply_are_not_waited_for() {
+    async fn pacer_does_not_wait_for_commands_dequeued_after_a_reply() {
         let pacer = ProposalPacer::default();
         queue_commands(&pacer, 5);
         pacer.wait_for_round().await;
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn fast_entry_shortens_the_wait_set_by_a_slow_one() {
+    async fn fast_entry_shortens_the_pacer_wait_set_by_a_slow_one() {
         let pacer = ProposalPacer::default();
         run_round(&pacer, 20).await;
         queue_commands(&pacer, 1);
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn cancelled_shard_does_not_block_the_round() {
+    async fn cancelled_shard_does_not_block_the_pacer_round() {
         let pacer = ProposalPacer::default();
         run_round(&pacer, 20).await;
         queue_commands(&pacer, 2);

@@ -11,7 +11,7 @@
 //! 23).
 //!
 //! A queued command whose client gave up is dropped, and so certainly not applied; once it is in an entry, its outcome
-//! is unknown until the reply. [`ProposalClaim`], which exactly one side takes, distinguishes the two cases.
+//! is unknown until the reply. [`ProposalWithdrawalFlag`], which exactly one side takes, distinguishes the two cases.
 //!
 //! # Errors
 //!
@@ -29,8 +29,8 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{LeaderTerm, LogTime};
 use steadfast_state::entry::eviction::EVICTION_BYTES;
 use steadfast_state::entry::reply::CommandReply;
-use steadfast_state::entry::request::{KeyCommand, RequestMode, WriteRequest};
-use steadfast_state::entry::{CommandEntry, LogCommand, codec};
+use steadfast_state::entry::request::{KeyCommand, WriteAtomicityMode, WriteRequest};
+use steadfast_state::entry::{CommandBatchLogEntry, LogCommand, codec};
 use steadfast_state::machine::effects::{ScriptEffects, ScriptReply};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -40,10 +40,10 @@ use super::eviction::EvictionTracker;
 use super::pacer::ProposalPacer;
 use crate::mutant::Mutant;
 use crate::replica::counts::ShardCounters;
-use crate::replica::machine::{ReplicaState, StateMachineAdapter};
+use crate::replica::machine::{SharedReplicaState, StateMachineAdapter};
 use crate::replica::time::ShardClock;
 use crate::replica::types::{
-    self, CompletionCallback, EncodedEntry, OpenraftLeaderId, OpenraftTypeConfig, to_log_position,
+    self, EncodedEntry, OpenraftLeaderId, OpenraftTypeConfig, ProposalCallback, to_log_position,
 };
 use crate::wal::WalReservation;
 
@@ -52,9 +52,9 @@ const HEADER_BYTES: usize = codec::ENTRY_HEADER_BYTES + EVICTION_BYTES;
 
 /// Decides who owns a queued command: its client, who may still withdraw it, or the log.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ProposalClaim(Arc<AtomicBool>);
+pub(crate) struct ProposalWithdrawalFlag(Arc<AtomicBool>);
 
-impl ProposalClaim {
+impl ProposalWithdrawalFlag {
     pub(crate) fn try_claim(&self) -> bool {
         !self.0.swap(true, Ordering::AcqRel)
     }
@@ -81,7 +81,7 @@ struct Proposal {
 struct ProposalWaiter {
     since: Instant,
     bytes: usize,
-    claim: ProposalClaim,
+    claim: ProposalWithdrawalFlag,
     reservation: WalReservation,
     reply: ProposalReplySender,
 }
@@ -89,7 +89,7 @@ struct ProposalWaiter {
 #[derive(Debug)]
 pub(crate) struct ProposalHandle {
     /// Withdraws the command, if taken before the log takes it.
-    pub claim: ProposalClaim,
+    pub claim: ProposalWithdrawalFlag,
     /// Its reply. Closed if the replica stopped.
     pub reply: oneshot::Receiver<Result<AppliedProposal, ProposalError>>,
 }
@@ -143,7 +143,7 @@ pub(crate) struct Proposer {
 #[derive(Debug)]
 pub(crate) struct ProposeLoop {
     pub(crate) raft: Raft<OpenraftTypeConfig, StateMachineAdapter>,
-    pub(crate) replica: Arc<ReplicaState>,
+    pub(crate) replica: Arc<SharedReplicaState>,
     time: Arc<ShardClock>,
     queue: mpsc::Receiver<Proposal>,
     inflight: Arc<InflightBytes>,
@@ -198,7 +198,7 @@ impl Proposer {
             return Err(ProposalError::TooManyBytes);
         }
         let (sender, reply) = oneshot::channel();
-        let claim = ProposalClaim::default();
+        let claim = ProposalWithdrawalFlag::default();
         let ticket_here = claim.clone();
         let waiting = ProposalWaiter { since: Instant::now(), bytes, claim: ticket_here, reservation, reply: sender };
         let proposal = Proposal { command, waiting };
@@ -292,7 +292,7 @@ impl ProposeLoop {
         let (commands, mut waiting): (Vec<_>, Vec<_>) = both.unzip();
         // So expiry keeps up with any rate of writes.
         let expired_max = limits::EXPIRED_PER_ENTRY + self.last_deadlines;
-        let entry = CommandEntry { stamp, expired_max, eviction: None, commands };
+        let entry = CommandBatchLogEntry { stamp, expired_max, eviction: None, commands };
         // A deposed leader must not inject a time of its own.
         let leader = self.raft.as_leader().ok().map(|leader| leader.to_committed_leader_id());
         if !entry.commands.iter().any(LogCommand::has_scripts) {
@@ -312,7 +312,7 @@ impl ProposeLoop {
     /// Hands one entry to openraft, as this leader if there is one, and waits until its outcome is known.
     async fn append_entry(
         &mut self,
-        mut entry: CommandEntry,
+        mut entry: CommandBatchLogEntry,
         waiting: Vec<ProposalWaiter>,
         script_replies: Vec<Option<ScriptReply>>,
         leader: Option<OpenraftLeaderId>,
@@ -338,7 +338,7 @@ impl ProposeLoop {
         let (done, finished) = oneshot::channel::<()>();
         let held = Arc::clone(&self.inflight);
         let (counts, proposed) = (Arc::clone(&self.counts), Instant::now());
-        let responder = CompletionCallback(Box::new(move |result: ClientWriteResult<OpenraftTypeConfig>| {
+        let responder = ProposalCallback(Box::new(move |result: ClientWriteResult<OpenraftTypeConfig>| {
             if result.is_ok() {
                 let took = proposed.elapsed();
                 counts.record_apply_latency(took);
@@ -367,7 +367,7 @@ impl ProposeLoop {
     /// reply.
     async fn mutant_reply_early(
         &self,
-        entry: &CommandEntry,
+        entry: &CommandBatchLogEntry,
         clients: Vec<ProposalReplySender>,
     ) -> Vec<ProposalReplySender> {
         let foretold = self.raft.with_state_machine(|machine: &mut StateMachineAdapter| {
@@ -418,7 +418,7 @@ impl Drop for ProposeLoop {
 
 /// Returns how many keys or fields a request may give a deadline.
 fn deadlines_max(request: &WriteRequest) -> u32 {
-    if let (RequestMode::Single, [KeyCommand::Delete(_)]) = (&request.mode, &request.commands[..]) {
+    if let (WriteAtomicityMode::Single, [KeyCommand::Delete(_)]) = (&request.mode, &request.commands[..]) {
         return 0;
     }
     let count = request.transaction_item_count() + request.calls().map(|call| call.args.len()).sum::<usize>();

@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use steadfast_codec::limits;
-use steadfast_state::commands::script::{ScriptInvocation, ScriptStage};
+use steadfast_state::commands::script::{ScriptInvocation, ScriptScratchKeyspace};
 use steadfast_state::entry::call::ScriptTimeLimit;
 use steadfast_state::entry::request::WriteRequest;
-use steadfast_state::entry::{CommandEntry, LogCommand};
+use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
 use steadfast_state::failure::{Failure, FailureKind};
 use steadfast_state::machine::effects::{ScriptEffects, ScriptReply};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -45,7 +45,7 @@ impl ProposeLoop {
     /// Runs the scripts of an entry. `None`: this replica is not the confirmed leader.
     pub(crate) async fn run_scripts(
         &self,
-        entry: CommandEntry,
+        entry: CommandBatchLogEntry,
         leader: Option<&OpenraftLeaderId>,
     ) -> Option<ScriptEffects> {
         let term = types::term_from_leader_id(leader?);
@@ -57,7 +57,7 @@ impl ProposeLoop {
         let evictable_bytes = capacity.evictable_bytes(&state);
         let run = move || {
             let mut budget = steadfast_lua::CpuTimeBudget::start_immediately(limits::SCRIPTS_TIME_MAX);
-            let mut run = |script: &ScriptInvocation<'_>, stage: ScriptStage| {
+            let mut run = |script: &ScriptInvocation<'_>, stage: ScriptScratchKeyspace| {
                 if budget.is_exhausted() {
                     return (Err(BUSY), stage);
                 }
@@ -91,12 +91,12 @@ impl Shard {
         let mut batch = batch.clone();
         batch.batch_options_mut()?.is_transaction = false;
         let commands = vec![LogCommand::Write(batch)];
-        let entry = CommandEntry { stamp: state.now(), expired_max: 0, eviction: None, commands };
+        let entry = CommandBatchLogEntry { stamp: state.now(), expired_max: 0, eviction: None, commands };
         let trial = self.inner.replica.blocking_thread().run(move || {
             // Held here, because the work goes on if its client disconnects.
             let _turn = turn;
             let mut budget = steadfast_lua::CpuTimeBudget::start_immediately(limits::SCRIPTS_TIME_MAX);
-            let mut run = |script: &ScriptInvocation<'_>, stage: ScriptStage| {
+            let mut run = |script: &ScriptInvocation<'_>, stage: ScriptScratchKeyspace| {
                 if budget.is_exhausted() { (Err(BUSY), stage) } else { steadfast_lua::run_script(script, stage) }
             };
             Ok::<_, io::Error>(state.run_scripts(entry, &mut run).script_replies)

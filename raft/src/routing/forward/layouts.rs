@@ -7,22 +7,23 @@
 
 use steadfast_codec::types::{NodeId, TtlMs};
 use steadfast_codec::{
-    ByteSink, ByteSource, Bytes16Format, ConvertedFormat, Decode, DecodeError, Encode, FieldFormat, LIST32, MILLIS64,
-    OptionFormat, layout, limits,
+    ByteSink, ByteSource, ConvertingCodec, CustomFieldCodec, Decode, DecodeError, Encode, LIST32, MILLIS64,
+    OptionalValueCodec, U16PrefixedBytesCodec, layout, limits,
 };
 use steadfast_state::values::collection::{Collection, KeyContent, ValueEncoding, ValueType};
 
 use crate::node::api::{
-    FoundKey, FreshnessGuarantee, InflightLimit, ReadConsistency, RequestRefusal, ResponseHeader, UnknownOutcomeCause,
+    FoundKey, FreshnessGuarantee, InflightLimitKind, ReadConsistency, RequestRefusal, ResponseHeader,
+    UnknownOutcomeCause,
 };
 use crate::replica::read::scan::{KeyScanRequest, ListedKey, ShardScanPage};
 
 /// A key's remaining TTL. Unlike a command's TTL, it is not validated.
-const EXPIRES_IN: OptionFormat<ConvertedFormat<TtlMs, u64>> =
-    OptionFormat(ConvertedFormat(|ttl| ttl.0, |ms| Ok(TtlMs(ms))));
+const EXPIRES_IN: OptionalValueCodec<ConvertingCodec<TtlMs, u64>> =
+    OptionalValueCodec(ConvertingCodec(|ttl| ttl.0, |ms| Ok(TtlMs(ms))));
 
 /// The leader's id travels as a `u64`.
-pub(super) const LEADER: OptionFormat<ConvertedFormat<NodeId, u64>> = OptionFormat(ConvertedFormat(
+pub(super) const LEADER: OptionalValueCodec<ConvertingCodec<NodeId, u64>> = OptionalValueCodec(ConvertingCodec(
     |node| node.0.into(),
     |id| id.try_into().map(NodeId).map_err(|_wide| DecodeError::OutOfBounds { what: "node id" }),
 ));
@@ -32,7 +33,7 @@ layout!(struct FoundKey { content, revision, expires_in: EXPIRES_IN });
 layout!(enum ReadConsistency, "consistency" {
     0 => Linearizable,
     1 => Lease,
-    2 => Stale { max_staleness: OptionFormat(MILLIS64), min_applied },
+    2 => Stale { max_staleness: OptionalValueCodec(MILLIS64), min_applied },
 });
 layout!(enum FreshnessGuarantee, "guarantee" {
     0 => Linearizable,
@@ -57,7 +58,7 @@ layout!(enum RequestRefusal, "refusal" {
     13 => KeyFull { node, bytes_max },
     14 => OverLimit(violation),
 } except Forbidden);
-layout!(enum InflightLimit, "bound" { 0 => Proposals, 1 => ProposalBytes, 2 => Reads, 3 => KeyWaits });
+layout!(enum InflightLimitKind, "bound" { 0 => Proposals, 1 => ProposalBytes, 2 => Reads, 3 => KeyWaits });
 
 layout!(enum UnknownOutcomeCause, "doubt" {
     1 => Deadline { shard, waited_ms },
@@ -69,13 +70,13 @@ layout!(enum UnknownOutcomeCause, "doubt" {
 /// A text truncated to fit a `u16` length, even inside a character.
 struct TruncatedU16Text;
 
-impl FieldFormat<String> for TruncatedU16Text {
+impl CustomFieldCodec<String> for TruncatedU16Text {
     fn put(&self, text: &String, out: &mut impl ByteSink) {
         out.put_bytes16(&text.as_bytes()[..text.len().min(u16::MAX.into())]);
     }
 
     fn get(&self, input: &mut impl ByteSource) -> Result<String, DecodeError> {
-        Ok(String::from_utf8_lossy(&Bytes16Format.get(input)?).into_owned())
+        Ok(String::from_utf8_lossy(&U16PrefixedBytesCodec.get(input)?).into_owned())
     }
 }
 
@@ -83,8 +84,8 @@ const CONTENT_OMITTED: u8 = 0;
 const CONTENT_VALUE: u8 = 1;
 const CONTENT_COLLECTION: u8 = 2;
 
-layout!(struct KeyScanRequest { from: Bytes16Format, prefix: Bytes16Format, keys_max, bytes_max, with_values });
-layout!(struct ShardScanPage { covered_up_to: OptionFormat(Bytes16Format), applied, log_time, epoch, keys: LIST32 });
+layout!(struct KeyScanRequest { from: U16PrefixedBytesCodec, prefix: U16PrefixedBytesCodec, keys_max, bytes_max, with_values });
+layout!(struct ShardScanPage { covered_up_to: OptionalValueCodec(U16PrefixedBytesCodec), applied, log_time, epoch, keys: LIST32 });
 
 /// Also checks its limits.
 pub(in crate::routing) fn decode_scan_request(input: &mut impl ByteSource) -> Result<KeyScanRequest, DecodeError> {
@@ -116,7 +117,7 @@ impl Encode for ListedKey {
 
 impl Decode for ListedKey {
     fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
-        let key = Bytes16Format.get(input)?;
+        let key = U16PrefixedBytesCodec.get(input)?;
         let (kind, content) = match input.read()? {
             CONTENT_OMITTED => (ValueType::String, None),
             CONTENT_VALUE => (ValueType::String, Some(KeyContent::Value(input.read()?))),

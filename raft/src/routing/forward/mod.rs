@@ -34,7 +34,7 @@ pub(super) mod layouts;
 use std::time::Duration;
 
 use bytes::Bytes;
-use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, FieldFormat, MILLIS32};
+use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, MILLIS32};
 
 use self::layouts::LEADER;
 use super::request::{AttemptResult, ServeAttemptError, ShardRequest};

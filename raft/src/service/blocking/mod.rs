@@ -14,4 +14,4 @@ pub(crate) mod waiter;
 
 pub use call::{BlockingCall, WakeReason};
 pub use queues::{BlockedClientQueues, WaitQueueTicket};
-pub use read::{BlockingRead, GetOrLeaseResult, LeaseDurations, WaitError};
+pub use read::{CacheFillLeaseDurations, GetOrLeaseResult, LongPollRead, LongPollReadError};

@@ -59,7 +59,7 @@ pub struct BlockedClientQueues {
     /// It has full rights: a check serves all clients.
     pub(super) node: Node,
     entries_max: usize,
-    state: Mutex<BlockedClientState>,
+    state: Mutex<BlockedClientTable>,
     urgent_checks: Semaphore,
     routine_checks: Semaphore,
     /// Taken for each step of a client with many keys.
@@ -67,7 +67,7 @@ pub struct BlockedClientQueues {
 }
 
 #[derive(Debug, Default)]
-struct BlockedClientState {
+struct BlockedClientTable {
     /// The number of the latest waiter.
     last: u64,
     clients: usize,
@@ -141,7 +141,7 @@ impl BlockedClientQueues {
     /// Gives turns to the earliest waiters, one per item.
     fn grant_turns(&self, awaited: &BlockedKey, items: usize) {
         let mut all = self.state();
-        let BlockedClientState { key_queues, turns, turns_given, busy, .. } = &mut *all;
+        let BlockedClientTable { key_queues, turns, turns_given, busy, .. } = &mut *all;
         let Some(line) = key_queues.get_mut(awaited) else { return };
         for (number, wakeup) in &line.waiting {
             if items <= line.trying {
@@ -159,12 +159,12 @@ impl BlockedClientQueues {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, BlockedClientState> {
+    fn state(&self) -> MutexGuard<'_, BlockedClientTable> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl BlockedClientState {
+impl BlockedClientTable {
     /// Returns the key of a client's turn, once all earlier clients have submitted their pops.
     fn key_to_pop(&self, number: u64) -> Option<Bytes> {
         let awaited = self.turns.get(&number)?;

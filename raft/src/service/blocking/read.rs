@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::waiter::{KeyWaiter, Waiting, wait_for_key};
 use crate::node::api::{
-    ForwardingMode, FoundKey, InflightLimit, ReadConsistency, Redirect, RequestError, RequestRefusal, ShardResponse,
+    ForwardingMode, FoundKey, InflightLimitKind, ReadConsistency, Redirect, RequestError, RequestRefusal, ShardResponse,
 };
 use crate::replica::waits::KeyWaitRegistration;
 use crate::service::Node;
@@ -42,7 +42,7 @@ static REFRESH_LEASES: Mutex<BTreeMap<Key, (Revision, Instant)>> = Mutex::new(BT
 
 /// A read that may wait.
 #[derive(Clone, Copy, Debug)]
-pub struct BlockingRead<'a> {
+pub struct LongPollRead<'a> {
     pub key: &'a Key,
     /// After this long it returns whatever there is.
     pub wait_max: Duration,
@@ -52,7 +52,7 @@ pub struct BlockingRead<'a> {
 
 /// Why such a read failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum WaitError {
+pub enum LongPollReadError {
     /// No replica is here, and the caller wants no forwarding.
     #[error("{0}")]
     NoReplica(Redirect),
@@ -63,7 +63,7 @@ pub enum WaitError {
 
 /// The duration of a lease, and how stale a value may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaseDurations {
+pub struct CacheFillLeaseDurations {
     /// How long the client may take.
     pub lease: Duration,
     /// How stale a value may be during a refresh.
@@ -87,10 +87,10 @@ impl Node {
     /// Reads a key once `is_wanted` holds for it, or the time is up, or `stop` ends the wait early.
     pub async fn get_when(
         &self,
-        read: BlockingRead<'_>,
+        read: LongPollRead<'_>,
         is_wanted: impl Fn(Option<&FoundKey>) -> bool,
         stop: impl Future<Output = ()> + Send,
-    ) -> Result<ShardResponse<Option<FoundKey>>, WaitError> {
+    ) -> Result<ShardResponse<Option<FoundKey>>, LongPollReadError> {
         let stop = pin!(stop);
         let mut reader = BlockingKeyReader::new(self, read, stop);
         let registration = reader.register_waiter()?;
@@ -100,10 +100,10 @@ impl Node {
     /// Reads a key or grants a lease to fetch it. While another client has that, it waits as [`Node::get_when`] does.
     pub async fn get_or_lease(
         &self,
-        read: BlockingRead<'_>,
-        times: LeaseDurations,
+        read: LongPollRead<'_>,
+        times: CacheFillLeaseDurations,
         stop: impl Future<Output = ()> + Send,
-    ) -> Result<GetOrLeaseResult, WaitError> {
+    ) -> Result<GetOrLeaseResult, LongPollReadError> {
         let stop = pin!(stop);
         let mut reader = BlockingKeyReader::new(self, read, stop);
         // A hit needs no registration.
@@ -112,14 +112,14 @@ impl Node {
             return Ok(GetOrLeaseResult { read: response, lease, stale });
         }
         let registration = reader.register_waiter()?;
-        Ok(wait_for_key(LeaseWaiter { reader, times, other_lease_ends_at: None }, registration).await?)
+        Ok(wait_for_key(CacheFillLeaseWaiter { reader, times, other_lease_ends_at: None }, registration).await?)
     }
 }
 
 /// What both kinds of read share: their key, and when they read it next and last.
 struct BlockingKeyReader<'a, S> {
     node: &'a Node,
-    read: BlockingRead<'a>,
+    read: LongPollRead<'a>,
     deadline: Instant,
     stop: Pin<&'a mut S>,
     /// When to read again if nothing changes. `None`: at once.
@@ -128,20 +128,20 @@ struct BlockingKeyReader<'a, S> {
 }
 
 impl<'a, S: Future<Output = ()>> BlockingKeyReader<'a, S> {
-    fn new(node: &'a Node, read: BlockingRead<'a>, stop: Pin<&'a mut S>) -> Self {
+    fn new(node: &'a Node, read: LongPollRead<'a>, stop: Pin<&'a mut S>) -> Self {
         Self { node, read, deadline: Instant::now() + read.wait_max, stop, next_read: None, polling: None }
     }
 
     /// Registers at the local replica, or else as one that polls.
-    fn register_waiter(&mut self) -> Result<Option<KeyWaitRegistration>, WaitError> {
+    fn register_waiter(&mut self) -> Result<Option<KeyWaitRegistration>, LongPollReadError> {
         match self.node.register_key_wait(self.read.key)? {
             Waiting::Local(registration) => Ok(Some(registration)),
             Waiting::Redirect(_) if self.node.forwarding_mode() == ForwardingMode::Proxy => {
-                let full = RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimit::KeyWaits });
+                let full = RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimitKind::KeyWaits });
                 self.polling = Some(POLLERS.try_acquire().or(Err(full))?);
                 Ok(None)
             }
-            Waiting::Redirect(replica) => Err(WaitError::NoReplica(replica)),
+            Waiting::Redirect(replica) => Err(LongPollReadError::NoReplica(replica)),
         }
     }
 
@@ -184,14 +184,14 @@ impl<S: Future<Output = ()>, F: Fn(Option<&FoundKey>) -> bool> KeyWaiter for Key
     }
 }
 
-struct LeaseWaiter<'a, S> {
+struct CacheFillLeaseWaiter<'a, S> {
     reader: BlockingKeyReader<'a, S>,
-    times: LeaseDurations,
+    times: CacheFillLeaseDurations,
     /// When the lease of another client ends.
     other_lease_ends_at: Option<Instant>,
 }
 
-impl<S: Future<Output = ()>> KeyWaiter for LeaseWaiter<'_, S> {
+impl<S: Future<Output = ()>> KeyWaiter for CacheFillLeaseWaiter<'_, S> {
     type WaitOutcome = GetOrLeaseResult;
 
     async fn wait_until_next_check(&mut self, is_registered: bool) {
@@ -199,7 +199,7 @@ impl<S: Future<Output = ()>> KeyWaiter for LeaseWaiter<'_, S> {
     }
 
     async fn check(&mut self, is_woken: bool) -> Result<Option<GetOrLeaseResult>, RequestError> {
-        let (began, BlockingRead { key, timeout, .. }) = (Instant::now(), self.reader.read);
+        let (began, LongPollRead { key, timeout, .. }) = (Instant::now(), self.reader.read);
         // After a write or a delete there may be no lease any more, and one that polls hears of neither.
         if is_woken || self.reader.polling.is_some() {
             self.other_lease_ends_at = None;
@@ -242,7 +242,7 @@ async fn request_lease(
     })
 }
 
-impl LeaseDurations {
+impl CacheFillLeaseDurations {
     /// Returns the lease to refresh a value and its staleness, unless the client must wait.
     fn try_accept_read(
         &self,

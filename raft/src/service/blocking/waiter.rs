@@ -8,7 +8,7 @@ use std::future::pending;
 use steadfast_codec::limits;
 use steadfast_codec::types::{Key, ShardId, Slot};
 
-use crate::node::api::{InflightLimit, Redirect, RequestError, RequestRefusal};
+use crate::node::api::{InflightLimitKind, Redirect, RequestError, RequestRefusal};
 use crate::replica::Shard;
 use crate::replica::waits::KeyWaitRegistration;
 use crate::routing::request::ShardDestination;
@@ -77,7 +77,7 @@ impl Node {
         if let Some(here) = &target.local_replica {
             let waiting = || self.inner.replicas.all().iter().map(Shard::waiting_request_count).sum::<usize>();
             if is_requests && limits::KEY_WAITS_MAX <= waiting() {
-                return Err(refuse(RequestRefusal::Overloaded { bound: InflightLimit::KeyWaits }));
+                return Err(refuse(RequestRefusal::Overloaded { bound: InflightLimitKind::KeyWaits }));
             }
             // In this order: a replica that halts wakes those in line once, and then nobody.
             let place = here.register_key_waiter(key.clone(), is_requests);

@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_smaller_budget_bounds_subscriptions_and_messages() {
+    fn smaller_pubsub_memory_budget_bounds_subscriptions_and_messages() {
         let hub = PubSubFixture::new();
         let budget = PubSubMemoryBudget { subscriptions_bytes: 400, messages_bytes: 4 * MIB };
         hub.registry.budget.set(budget).expect("it is new");

@@ -17,7 +17,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use steadfast_codec::types::{GroupId, NodeId};
-use steadfast_codec::{ByteSink, ByteSource, Bytes16Format, DecodeError, Encode, FieldFormat, limits};
+use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, DecodeError, Encode, U16PrefixedBytesCodec, limits};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
@@ -190,5 +190,5 @@ fn decode_message(body: &mut Bytes) -> Result<(SubscriptionKind, Bytes, Bytes), 
         2 => SubscriptionKind::ShardChannel,
         other => return Err(DecodeError::Invalid(format!("a message to what is {other}"))),
     };
-    Ok((to, Bytes16Format.get(body)?, body.read()?))
+    Ok((to, U16PrefixedBytesCodec.get(body)?, body.read()?))
 }

@@ -30,19 +30,19 @@ use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
-use self::remote::ShardHistoryMirror;
+use self::remote::RemoteShardEventCache;
 use super::Node;
 use crate::node::api::RequestRefusal;
 use crate::node::context::NodeContext;
 use crate::node::replicas::LocalReplicas;
-use crate::replica::history::{EventCursor, EventPage, ShardEventHistory};
+use crate::replica::history::{ShardEventHistory, WatchEventCursor, WatchEventPage};
 
 mod remote;
 
 pub(crate) struct ChangeFeed {
     ctx: Arc<NodeContext>,
     replicas: Arc<LocalReplicas>,
-    mirrors: Mutex<BTreeMap<ShardId, Weak<ShardHistoryMirror>>>,
+    mirrors: Mutex<BTreeMap<ShardId, Weak<RemoteShardEventCache>>>,
     backfills: Semaphore,
     /// Each watch holds a clone, so that they can be counted.
     watches: Arc<()>,
@@ -93,7 +93,7 @@ pub struct PrefixWatch {
     /// Which of them was read last. They take turns.
     current: usize,
     /// What is left of that read.
-    page: EventPage,
+    page: WatchEventPage,
     /// When its next round may begin.
     next_round: Instant,
     /// Counts the watches of the node.
@@ -104,11 +104,11 @@ pub struct PrefixWatch {
 struct WatchedShard {
     shard: ShardId,
     /// All before it has been yielded.
-    cursor: EventCursor,
+    cursor: WatchEventCursor,
     /// Whether this round has read it to its end.
     is_drained: bool,
     /// Keeps the mirror running while no local replica is usable.
-    mirror: Option<Arc<ShardHistoryMirror>>,
+    mirror: Option<Arc<RemoteShardEventCache>>,
 }
 
 impl Node {
@@ -148,7 +148,7 @@ impl PrefixWatch {
         };
         let shards = try_join_all(shards.iter().copied().map(follow)).await?;
         let watches = Arc::clone(&feed.watches);
-        let (feed, page, next_round) = (Arc::clone(feed), EventPage::default(), Instant::now());
+        let (feed, page, next_round) = (Arc::clone(feed), WatchEventPage::default(), Instant::now());
         let (client, current) = (None, 0);
         Ok(Self { feed, cluster, prefix, client, shards, current, page, next_round, watches })
     }
@@ -271,9 +271,9 @@ impl fmt::Debug for ChangeFeed {
 
 /// Writes a cursor for each shard and a checksum that covers the cluster id, all in hexadecimal:
 /// `index[.offset]- ... checksum`, such as `1f-2a.3-9-5c0e11d7`.
-fn format_position(cluster: ClusterId, cursors: impl Iterator<Item = EventCursor>) -> String {
+fn format_position(cluster: ClusterId, cursors: impl Iterator<Item = WatchEventCursor>) -> String {
     let mut text = String::new();
-    for EventCursor { index, offset } in cursors {
+    for WatchEventCursor { index, offset } in cursors {
         let written = match offset {
             0 => write!(text, "{index:x}-"),
             _ => write!(text, "{index:x}.{offset:x}-"),
@@ -287,11 +287,11 @@ fn format_position(cluster: ClusterId, cursors: impl Iterator<Item = EventCursor
 }
 
 /// Accepts exactly what [`format_position()`] returns for this cluster.
-fn parse_position(cluster: ClusterId, text: &str) -> Option<Vec<EventCursor>> {
+fn parse_position(cluster: ClusterId, text: &str) -> Option<Vec<WatchEventCursor>> {
     let cursor = |text: &str| {
         let (index, offset) = text.split_once('.').unwrap_or((text, "0"));
         let index = u64::from_str_radix(index, 16).ok()?;
-        Some(EventCursor { index, offset: u32::from_str_radix(offset, 16).ok()? })
+        Some(WatchEventCursor { index, offset: u32::from_str_radix(offset, 16).ok()? })
     };
     let (cursors, _checksum) = text.rsplit_once('-')?;
     let cursors: Vec<_> = cursors.split('-').map(cursor).collect::<Option<_>>()?;
@@ -310,7 +310,7 @@ mod tests {
     fn watch_position_is_refused_when_damaged_or_foreign() {
         let mut random = StdRng::seed_from_u64(1);
         for shards in (1..5).cycle().take(2_000) {
-            let cursor = |_| EventCursor { index: random.random(), offset: random.random_range(0..3) };
+            let cursor = |_| WatchEventCursor { index: random.random(), offset: random.random_range(0..3) };
             let cursors: Vec<_> = (0..shards).map(cursor).collect();
             let text = format_position(ClusterId(7), cursors.iter().copied());
             assert_eq!(parse_position(ClusterId(7), &text), Some(cursors));

@@ -1,4 +1,4 @@
-//! Reading the history of a replica at another node. A [`ShardHistoryMirror`] copies it for all local watches.
+//! Reading the history of a replica at another node. A [`RemoteShardEventCache`] copies it for all local watches.
 //!
 //! ```text
 //!   request   0                        where does the shard's log end?    an empty page there
@@ -18,18 +18,18 @@ use super::ChangeFeed;
 use crate::node::api::RequestRefusal;
 use crate::node::elapsed_ms;
 use crate::replica::Shard;
-use crate::replica::history::{EventCursor, EventPage, ShardEventHistory};
+use crate::replica::history::{ShardEventHistory, WatchEventCursor, WatchEventPage};
 use crate::sys::runtime;
 use crate::transport::frame::{PeerRefusalReason, PeerRequestKind, PeerRequestRefusal};
 
 #[derive(Debug)]
-pub(super) struct ShardHistoryMirror {
+pub(super) struct RemoteShardEventCache {
     history: Arc<ShardEventHistory>,
     /// When a replica last responded.
     updated: Mutex<Instant>,
 }
 
-impl ShardHistoryMirror {
+impl RemoteShardEventCache {
     /// Returns the copy, unless no replica has responded for too long.
     pub(super) fn history_if_fresh(&self) -> Option<Arc<ShardEventHistory>> {
         let is_fresh = self.lock_updated_at().elapsed() <= limits::WATCH_STALENESS_MAX;
@@ -42,12 +42,12 @@ impl ShardHistoryMirror {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum ShardHistoryRequest {
+enum ShardEventsRequest {
     Head,
-    Read { from: EventCursor, prefix: Bytes },
+    Read { from: WatchEventCursor, prefix: Bytes },
 }
 
-impl ShardHistoryRequest {
+impl ShardEventsRequest {
     fn encode(&self) -> Bytes {
         let mut out = Vec::new();
         match self {
@@ -71,19 +71,23 @@ impl ShardHistoryRequest {
 
 impl ChangeFeed {
     /// Returns the mirror of a shard. A new one begins at `start`.
-    pub(super) fn get_or_start_mirror(self: &Arc<Self>, shard: ShardId, start: EventCursor) -> Arc<ShardHistoryMirror> {
+    pub(super) fn get_or_start_mirror(
+        self: &Arc<Self>,
+        shard: ShardId,
+        start: WatchEventCursor,
+    ) -> Arc<RemoteShardEventCache> {
         let mut mirrors = self.mirrors.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(mirror) = mirrors.get(&shard).and_then(Weak::upgrade) {
             return mirror;
         }
         let history = Arc::new(ShardEventHistory::new(start, self.ctx.routing_table().history_bytes_max()));
-        let mirror = Arc::new(ShardHistoryMirror { history, updated: Mutex::new(Instant::now()) });
+        let mirror = Arc::new(RemoteShardEventCache { history, updated: Mutex::new(Instant::now()) });
         mirrors.insert(shard, Arc::downgrade(&mirror));
         self.ctx.tasks.add(runtime::spawn(Arc::clone(self).update_mirror(shard, Arc::downgrade(&mirror))));
         mirror
     }
 
-    async fn update_mirror(self: Arc<Self>, shard: ShardId, mirror: Weak<ShardHistoryMirror>) {
+    async fn update_mirror(self: Arc<Self>, shard: ShardId, mirror: Weak<RemoteShardEventCache>) {
         while let Some(mirror) = mirror.upgrade() {
             let page = self.fetch_page(shard, mirror.history.end_cursor(), &Bytes::new()).await;
             let Some(page) = page else {
@@ -99,23 +103,32 @@ impl ChangeFeed {
     }
 
     /// Fetches events that are too old for this node, for one watch.
-    pub(super) async fn backfill(&self, shard: ShardId, from: EventCursor, prefix: &Bytes) -> Option<EventPage> {
+    pub(super) async fn backfill(
+        &self,
+        shard: ShardId,
+        from: WatchEventCursor,
+        prefix: &Bytes,
+    ) -> Option<WatchEventPage> {
         let _permit = self.backfills.acquire().await.expect("it is never closed");
         self.fetch_page(shard, from, prefix).await
     }
 
     /// Returns the cursor after all that the shard has committed, linearizably.
-    pub(super) async fn head_cursor(&self, shard: ShardId, deadline: Instant) -> Result<EventCursor, RequestRefusal> {
+    pub(super) async fn head_cursor(
+        &self,
+        shard: ShardId,
+        deadline: Instant,
+    ) -> Result<WatchEventCursor, RequestRefusal> {
         let started = Instant::now();
         let attempts = async {
             while !self.ctx.tasks.is_stopping() {
                 if let Some(here) = self.replicas.get(shard)
                     && let Some(index) = here.confirmed_read_index().await
                 {
-                    return Ok(EventCursor::after_entry(index));
+                    return Ok(WatchEventCursor::after_entry(index));
                 }
                 for node in self.history_sources(shard) {
-                    if let Some(page) = self.request_history_page(node, shard, &ShardHistoryRequest::Head).await {
+                    if let Some(page) = self.request_history_page(node, shard, &ShardEventsRequest::Head).await {
                         return Ok(page.end);
                     }
                 }
@@ -134,8 +147,13 @@ impl ChangeFeed {
     }
 
     /// Returns the page at `from`, or else the one with the smallest gap. `None`: no other replica responds.
-    pub(super) async fn fetch_page(&self, shard: ShardId, from: EventCursor, prefix: &Bytes) -> Option<EventPage> {
-        let request = ShardHistoryRequest::Read { from, prefix: prefix.clone() };
+    pub(super) async fn fetch_page(
+        &self,
+        shard: ShardId,
+        from: WatchEventCursor,
+        prefix: &Bytes,
+    ) -> Option<WatchEventPage> {
+        let request = ShardEventsRequest::Read { from, prefix: prefix.clone() };
         let mut with_gaps = Vec::new();
         for node in self.history_sources(shard) {
             match self.request_history_page(node, shard, &request).await {
@@ -158,8 +176,8 @@ impl ChangeFeed {
         &self,
         node: NodeId,
         shard: ShardId,
-        request: &ShardHistoryRequest,
-    ) -> Option<EventPage> {
+        request: &ShardEventsRequest,
+    ) -> Option<WatchEventPage> {
         let (peer, group) = (self.ctx.transport().peer(node)?, self.ctx.routing_table().shard_record(shard)?.group);
         let response = async {
             let waiting = peer.request(PeerRequestKind::History, group, request.encode())?;
@@ -168,7 +186,7 @@ impl ChangeFeed {
         };
         let body = response.await;
         let body = body.inspect_err(|error| tracing::debug!(%node, %shard, %error, "no history"));
-        let page = EventPage::decode(body.ok()?);
+        let page = WatchEventPage::decode(body.ok()?);
         page.inspect_err(|error| tracing::error!(%node, %shard, %error, "unreadable history")).ok()
     }
 
@@ -177,16 +195,16 @@ impl ChangeFeed {
         if self.ctx.tasks.is_stopping() {
             return Err(not_now("this node is stopping"));
         }
-        let page = match ShardHistoryRequest::decode(body)? {
-            ShardHistoryRequest::Head => {
+        let page = match ShardEventsRequest::decode(body)? {
+            ShardEventsRequest::Head => {
                 let index = replica.confirmed_read_index().await;
-                EventPage::empty(EventCursor::after_entry(index.ok_or_else(|| not_now("no leader answers"))?))
+                WatchEventPage::empty(WatchEventCursor::after_entry(index.ok_or_else(|| not_now("no leader answers"))?))
             }
-            ShardHistoryRequest::Read { from, prefix } => {
+            ShardEventsRequest::Read { from, prefix } => {
                 let history = replica.event_history().ok_or_else(|| not_now("this replica is stale"))?;
                 match timeout(limits::HISTORY_POLL_MAX, history.wait_past(from)).await {
                     Ok(()) => history.read_page(from, &prefix),
-                    Err(_elapsed) => EventPage::empty(from),
+                    Err(_elapsed) => WatchEventPage::empty(from),
                 }
             }
         };
@@ -202,14 +220,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn history_requests_round_trip_or_are_refused() {
-        let read = ShardHistoryRequest::Read { from: EventCursor { index: 2, offset: 3 }, prefix: "a".into() };
+    fn watch_history_requests_round_trip_or_are_refused() {
+        let read = ShardEventsRequest::Read { from: WatchEventCursor { index: 2, offset: 3 }, prefix: "a".into() };
         assert_eq!(read.encode(), b"\x01\0\0\0\0\0\0\0\x02\0\0\0\x03a"[..]);
-        assert_eq!(ShardHistoryRequest::Head.encode(), [0][..]);
+        assert_eq!(ShardEventsRequest::Head.encode(), [0][..]);
         let mut random = StdRng::seed_from_u64(1);
         for length in (0..20).cycle().take(2_000) {
             let bytes: Bytes = (0..length).map(|_| random.random_range(0..3)).collect();
-            if let Ok(request) = ShardHistoryRequest::decode(bytes.clone()) {
+            if let Ok(request) = ShardEventsRequest::decode(bytes.clone()) {
                 assert_eq!(request.encode(), bytes);
             }
         }

@@ -66,7 +66,7 @@ use self::seal::SledFileList;
 use super::folder::{SnapshotDirectory, with_suffix};
 use super::manifest::{SEALED_BYTES_MAX, check_publishable, decode_and_check_manifest, seal_chunk, unseal_chunk};
 use super::{
-    DiskThread, SnapshotChunkHasher, SnapshotError, SnapshotManifest, SnapshotReadFailure, SnapshotReader,
+    DiskIoThreadMode, SnapshotChunkHasher, SnapshotError, SnapshotManifest, SnapshotReadFailure, SnapshotReader,
     SnapshotStore, SnapshotWriter, verify_snapshot,
 };
 use crate::mutant::Mutant;
@@ -139,8 +139,8 @@ impl SledSnapshotStore {
 }
 
 impl SnapshotStore for SledSnapshotStore {
-    fn blocking_thread(&self) -> DiskThread {
-        DiskThread::Blocking
+    fn blocking_thread(&self) -> DiskIoThreadMode {
+        DiskIoThreadMode::Blocking
     }
 
     fn remove_unpublished(&self) -> io::Result<()> {

@@ -109,7 +109,7 @@ fn half_written_sled_file_does_not_make_the_snapshot_unreadable() {
 }
 
 #[test]
-fn every_flipped_bit_and_missing_file_is_found() {
+fn sled_snapshot_check_finds_every_flipped_bit_and_missing_file() {
     let directory = tempfile::tempdir().unwrap();
     let snapshots = SledSnapshotStore::open(directory.path()).unwrap();
     write_snapshot(&snapshots, 1);
@@ -136,7 +136,7 @@ fn every_flipped_bit_and_missing_file_is_found() {
 /// Chunks of one row each, as written before rows existed, are still readable. With many of them, sled puts some pages
 /// into separate files.
 #[test]
-fn large_values_are_sealed_too() {
+fn sled_snapshot_seal_also_covers_large_values() {
     let directory = tempfile::tempdir().unwrap();
     let snapshots = SledSnapshotStore::open(directory.path()).unwrap();
     let chunks: Vec<_> = (0..60).map(|byte| vec![byte; CHUNK_BYTES]).collect();
@@ -162,7 +162,7 @@ fn large_values_are_sealed_too() {
 }
 
 #[test]
-fn a_sealed_database_with_the_wrong_content_is_damaged() {
+fn sealed_sled_snapshot_with_the_wrong_content_is_damaged() {
     let directory = tempfile::tempdir().unwrap();
     let snapshots = SledSnapshotStore::open(directory.path()).unwrap();
     let mut tally = SnapshotChunkHasher::default();
@@ -235,7 +235,7 @@ fn failure_kind(failure: SnapshotReadFailure) -> &'static str {
 
 /// sled needs a real disk, but publishing a closed database does not.
 #[test]
-fn sealed_database_survives_a_power_cut() {
+fn sealed_sled_snapshot_survives_a_power_cut() {
     for seed in 0..200 {
         let disk = Arc::new(SimDisk::new(seed));
         let shelf = SnapshotDirectory::open(Arc::<SimDisk>::clone(&disk), Path::new("/")).unwrap();

@@ -214,7 +214,7 @@ fn with_crc(mut bytes: Vec<u8>) -> Bytes {
 }
 
 #[test]
-fn manifest_matches_golden_bytes() {
+fn snapshot_manifest_matches_golden_bytes() {
     let golden = [
         &b"sfsnapsh"[..],
         &[0, 1],
@@ -339,7 +339,7 @@ fn replace_snapshot(disk: &SimDisk) -> (bool, bool) {
 }
 
 #[test]
-fn a_failed_sync_publishes_nothing() {
+fn failed_fsync_publishes_no_snapshot() {
     for seed in 0..20 {
         let disk = SimDisk::new(seed);
         let snapshots = open_store(&disk);
@@ -360,7 +360,7 @@ fn a_failed_sync_publishes_nothing() {
 }
 
 #[test]
-fn every_flipped_bit_is_found() {
+fn every_flipped_bit_in_a_snapshot_is_detected() {
     let disk = SimDisk::new(1);
     let snapshots = open_store(&disk);
     publish_snapshot(&snapshots, GROUP, 1, &[b"some bytes".to_vec(), b"more".to_vec()]).unwrap();
@@ -404,7 +404,7 @@ fn missing_or_misplaced_snapshot_files_are_damage() {
 }
 
 #[test]
-fn disk_io_error_is_not_reported_as_damage() {
+fn snapshot_read_io_error_is_not_reported_as_damage() {
     let disk = SimDisk::new(1);
     let snapshots = open_store(&disk);
     write_snapshot(&snapshots, 1).unwrap();

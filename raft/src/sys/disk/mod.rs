@@ -31,8 +31,8 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     /// calls take their time themselves, so the log's writer belongs on a thread of its own.
     fn simulated_sync_latency(&self) -> Option<Duration>;
     /// Returns the thread for all other calls, each of which may block on the device.
-    fn blocking_thread(&self) -> DiskThread {
-        if self.simulated_sync_latency().is_none() { DiskThread::Blocking } else { DiskThread::Runtime }
+    fn blocking_thread(&self) -> DiskIoThreadMode {
+        if self.simulated_sync_latency().is_none() { DiskIoThreadMode::Blocking } else { DiskIoThreadMode::Runtime }
     }
     /// Creates an empty file for reading and writing. Fails if it exists.
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
@@ -95,14 +95,14 @@ pub(crate) fn is_transient(error: &io::Error) -> bool {
 
 /// Which thread may wait for the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DiskThread {
+pub enum DiskIoThreadMode {
     /// A thread outside the runtime: a sync can block indefinitely.
     Blocking,
     /// The runtime's own: in simulations, which must be deterministic.
     Runtime,
 }
 
-impl DiskThread {
+impl DiskIoThreadMode {
     pub(crate) async fn run<T, E, F>(self, work: F) -> Result<T, E>
     where
         F: FnOnce() -> Result<T, E> + Send + 'static,

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn protected_directory_is_readable_but_not_writable() {
+    fn write_protected_disk_reads_but_never_changes_its_directory() {
         let root = tempfile::tempdir().expect("a temporary directory");
         let (kept, other) = (root.path().join("kept"), root.path().join("other"));
         fs::create_dir(&kept).expect("it is new");

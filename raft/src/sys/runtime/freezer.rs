@@ -10,22 +10,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 tokio::task_local! {
-    static FREEZER: ProcessFreezer;
+    static FREEZER: SimProcessFreezer;
 }
 
-/// Pauses a process: all tasks that were spawned under [`ProcessFreezer::run`], and those that they spawn.
+/// Pauses a process: all tasks that were spawned under [`SimProcessFreezer::run`], and those that they spawn.
 /// Clones control the same process.
 #[derive(Clone, Debug, Default)]
-pub struct ProcessFreezer(Arc<Mutex<ProcessFreezerState>>);
+pub struct SimProcessFreezer(Arc<Mutex<SimProcessFreezerState>>);
 
 #[derive(Debug, Default)]
-struct ProcessFreezerState {
+struct SimProcessFreezerState {
     frozen: bool,
     /// The tasks woken while frozen, in order.
     held: Vec<Waker>,
 }
 
-impl ProcessFreezer {
+impl SimProcessFreezer {
     /// Returns the current task's freezer, if it has one.
     pub(super) fn current() -> Option<Self> {
         FREEZER.try_with(Self::clone).ok()
@@ -71,7 +71,7 @@ impl ProcessFreezer {
         state.frozen
     }
 
-    fn lock_state(&self) -> MutexGuard<'_, ProcessFreezerState> {
+    fn lock_state(&self) -> MutexGuard<'_, SimProcessFreezerState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -27,7 +27,7 @@ pub mod freezer;
 mod threads;
 pub mod watch;
 
-use self::freezer::ProcessFreezer;
+use self::freezer::SimProcessFreezer;
 pub use self::threads::{RuntimeThreads, RuntimeThreadsGuard};
 
 /// tokio, with numbers drawn from the seeds of tasks.
@@ -83,7 +83,7 @@ impl fmt::Debug for SeededRuntime {
     }
 }
 
-/// Like [`SeededTokio`], except for the watch channels and [`ProcessFreezer`] support.
+/// Like [`SeededTokio`], except for the watch channels and [`SimProcessFreezer`] support.
 impl AsyncRuntime for SeededRuntime {
     type JoinError = <SeededTokio as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = Task<T>;
@@ -93,7 +93,7 @@ impl AsyncRuntime for SeededRuntime {
     type Timeout<R, F: Future<Output = R> + OptionalSend> = <SeededTokio as AsyncRuntime>::Timeout<R, F>;
     type ThreadLocalRng = <SeededTokio as AsyncRuntime>::ThreadLocalRng;
     type Mpsc = <SeededTokio as AsyncRuntime>::Mpsc;
-    type Watch = watch::FifoWatch;
+    type Watch = watch::FifoWatchChannel;
     type Oneshot = <SeededTokio as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <SeededTokio as AsyncRuntime>::Mutex<T>;
 
@@ -102,7 +102,7 @@ impl AsyncRuntime for SeededRuntime {
         F: Future + OptionalSend + 'static,
         F::Output: OptionalSend + 'static,
     {
-        match ProcessFreezer::current() {
+        match SimProcessFreezer::current() {
             Some(freezer) => SeededTokio::spawn(freezer.run(future)),
             None => SeededTokio::spawn(future),
         }
@@ -196,7 +196,7 @@ mod tests {
 
     /// tokio's own channel passes about once in thousands.
     #[tokio::test(start_paused = true)]
-    async fn watch_waiters_wake_in_fifo_order() {
+    async fn watch_channel_waiters_wake_in_fifo_order() {
         let in_order: Vec<u64> = (0..8).collect();
         let changed = with_seed(1, wake_order_after(|sender| sender.send_modify(|value| *value = 1))).await;
         assert_eq!(changed, in_order);
@@ -244,12 +244,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn frozen_process_makes_no_progress_until_thawed() {
+    async fn frozen_sim_process_makes_no_progress_until_thawed() {
         with_seed(1, run_frozen_counter()).await;
     }
 
     async fn run_frozen_counter() {
-        let freezer = ProcessFreezer::default();
+        let freezer = SimProcessFreezer::default();
         let count = Arc::new(Mutex::new(0));
         let counting = Arc::clone(&count);
         let process = async move {

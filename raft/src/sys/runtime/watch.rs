@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 pub type WatchValueRef<'a, T> = RwLockReadGuard<'a, T>;
 
 #[derive(Clone, Copy, Debug)]
-pub struct FifoWatch;
+pub struct FifoWatchChannel;
 
 /// The end that sets the value. Clones share it; the channel closes with the last.
 #[derive(Debug)]
@@ -208,7 +208,7 @@ impl<T: fmt::Debug> fmt::Debug for FifoWatchReceiver<T> {
     }
 }
 
-impl Watch for FifoWatch {
+impl Watch for FifoWatchChannel {
     type Sender<T: OptionalSend + OptionalSync> = FifoWatchSender<T>;
     type Receiver<T: OptionalSend + OptionalSync> = FifoWatchReceiver<T>;
     type Ref<'a, T: OptionalSend + 'a> = WatchValueRef<'a, T>;
@@ -218,7 +218,7 @@ impl Watch for FifoWatch {
     }
 }
 
-impl<T: OptionalSend + OptionalSync> WatchSender<FifoWatch, T> for FifoWatchSender<T> {
+impl<T: OptionalSend + OptionalSync> WatchSender<FifoWatchChannel, T> for FifoWatchSender<T> {
     fn send(&self, value: T) -> Result<(), SendError<T>> {
         if self.0.receivers.load(Ordering::SeqCst) == 0 {
             return Err(SendError(value));
@@ -240,7 +240,7 @@ impl<T: OptionalSend + OptionalSync> WatchSender<FifoWatch, T> for FifoWatchSend
     }
 }
 
-impl<T: OptionalSend + OptionalSync> WatchReceiver<FifoWatch, T> for FifoWatchReceiver<T> {
+impl<T: OptionalSend + OptionalSync> WatchReceiver<FifoWatchChannel, T> for FifoWatchReceiver<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
         self.changed().await
     }

@@ -49,11 +49,11 @@ impl RestartableHost {
             seeds: Vec::new(),
             zone: None,
             token: Default::default(),
-            settings: NodeSettings {
+            settings: NodeTuning {
                 segment_bytes: 1 << 20,
                 election_min: self.lease / 2,
                 election_max: self.lease,
-                ..NodeSettings::default()
+                ..NodeTuning::default()
             },
         };
         let node = Node::start(config, seams).await.expect("it starts");
@@ -426,7 +426,7 @@ fn slow_reads_queue_up_without_blocking_fast_ones() {
     use bytes::Bytes;
     use steadfast_state::entry::call::CallReply;
 
-    use crate::node::api::InflightLimit;
+    use crate::node::api::InflightLimitKind;
 
     with_lease_cluster([LEASE; 3], |[a, _b, _c], _| async move {
         let run = async |name: &str, word: String| {
@@ -457,7 +457,7 @@ fn slow_reads_queue_up_without_blocking_fast_ones() {
         let turns = a.node().inner.replicas.snapshot_and_read_queues().1;
         let _all: Vec<_> = std::iter::from_fn(|| turns.try_acquire().ok()).collect();
         assert_eq!(draw(short).await, drawn(short));
-        let overloaded = RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimit::Reads });
+        let overloaded = RequestError::NotApplied(RequestRefusal::Overloaded { bound: InflightLimitKind::Reads });
         assert_eq!(large(b"SMEMBERS", &[]).await, Err(overloaded.clone()));
         assert_eq!(draw(long).await, Err(overloaded));
         // Of many calls those are answered that come before a long one, or before all have looked at too much.

@@ -5,10 +5,10 @@ use proptest::prelude::*;
 use steadfast_codec::types::{BootNumber, LogTime, ReplicaId, ReplicaRole};
 use steadfast_codec::{Decode, Encode};
 
-use super::super::boots::{BootLookup, BootRecord};
-use super::super::bootstrap::{BootstrapClaim, ClaimResponse, ReleaseClaimRequest};
+use super::super::boots::{BootChainLookupResult, BootRecord};
+use super::super::bootstrap::{BootstrapClaim, BootstrapClaimResponse, BootstrapUnclaimRequest};
 use super::super::exchange::{
-    ClientPorts, LeaderEligibility, LeaderTransferRecord, NodeHealthReport, ReplicaReport, TransferCause,
+    ClientPorts, LeaderEligibility, LeaderTransferCause, LeaderTransferRecord, NodeHealthReport, ReplicaReport,
 };
 use super::super::frame::PeerFrame;
 use super::*;
@@ -28,7 +28,7 @@ fn sample_hello() -> HandshakeMessage {
 }
 
 #[tokio::test]
-async fn hello_matches_golden_bytes() {
+async fn peer_handshake_hello_matches_golden_bytes() {
     let expected = [
         "7374656164667374",                 // magic
         "0005",                             // version
@@ -183,7 +183,7 @@ fn sample_replica_reports() -> [ReplicaReport; 2] {
 
 #[test]
 fn status_exchange_matches_golden_bytes() {
-    let exchange = StatusExchange {
+    let exchange = PeerStatusMessage {
         hash: 1,
         boot: BootRecord { boot: BootNumber(2), nonce: 3 },
         synced: WalSequence(4),
@@ -196,7 +196,7 @@ fn status_exchange_matches_golden_bytes() {
             group: GROUP,
             to: NodeId(7),
             term: 8,
-            cause: TransferCause::Operator,
+            cause: LeaderTransferCause::Operator,
             age_ms: 9,
         }],
         health: None,
@@ -237,7 +237,7 @@ fn status_exchange_matches_golden_bytes() {
         "00000009",
     ];
     assert_eq!(to_hex(&exchange.encode()), expected.concat());
-    assert_eq!(StatusExchange::decode(exchange.encode()).unwrap(), exchange);
+    assert_eq!(PeerStatusMessage::decode(exchange.encode()).unwrap(), exchange);
 }
 
 #[test]
@@ -250,14 +250,14 @@ fn health_is_appended_to_an_exchange_in_the_next_format_version() {
         import_evicted_keys: 3,
         ports: Some(ClientPorts { http: 4, redis_cluster: Some(5) }),
     };
-    let exchange = StatusExchange { health: Some(health), ..StatusExchange::default() };
+    let exchange = PeerStatusMessage { health: Some(health), ..PeerStatusMessage::default() };
     let health = "01000161 0000000000000001 010000000000000002 01 0000000000000003 010004010005";
-    let expected = ["04", &to_hex(&StatusExchange::default().encode()[1..]), &health.replace(' ', "")];
+    let expected = ["04", &to_hex(&PeerStatusMessage::default().encode()[1..]), &health.replace(' ', "")];
     assert_eq!(to_hex(&exchange.encode()), expected.concat());
-    assert_eq!(StatusExchange::decode(exchange.encode()).unwrap(), exchange);
+    assert_eq!(PeerStatusMessage::decode(exchange.encode()).unwrap(), exchange);
     let mut mislabelled = exchange.encode().to_vec();
     mislabelled[0] = 3;
-    StatusExchange::decode(mislabelled.into()).unwrap_err();
+    PeerStatusMessage::decode(mislabelled.into()).unwrap_err();
 }
 
 #[test]
@@ -276,18 +276,21 @@ fn bootstrap_claims_match_golden_bytes() {
     ];
     assert_eq!(to_hex(&claim.encode()), expected.concat());
     assert_eq!(BootstrapClaim::decode(claim.encode()).unwrap(), claim);
-    let release = ReleaseClaimRequest { cluster: ClusterId(7) };
+    let release = BootstrapUnclaimRequest { cluster: ClusterId(7) };
     assert_eq!(to_hex(&release.encode()), "0200000000000000000000000000000007");
-    assert_eq!(ReleaseClaimRequest::decode(release.encode()).unwrap(), release);
-    assert_eq!(to_hex(&ClaimResponse::Done.encode()), "0200");
-    let refused = ClaimResponse::Refused("no".into());
+    assert_eq!(BootstrapUnclaimRequest::decode(release.encode()).unwrap(), release);
+    assert_eq!(to_hex(&BootstrapClaimResponse::Done.encode()), "0200");
+    let refused = BootstrapClaimResponse::Refused("no".into());
     assert_eq!(to_hex(&refused.encode()), "020100026e6f");
-    let taken = ClaimResponse::InOtherCluster("no".into());
+    let taken = BootstrapClaimResponse::InOtherCluster("no".into());
     assert_eq!(to_hex(&taken.encode()), "020200026e6f");
     for verdict in [refused, taken] {
-        assert_eq!(ClaimResponse::decode(verdict.encode()).unwrap(), verdict);
+        assert_eq!(BootstrapClaimResponse::decode(verdict.encode()).unwrap(), verdict);
     }
-    assert_eq!(ClaimResponse::decode(ClaimResponse::Done.encode()).unwrap(), ClaimResponse::Done);
+    assert_eq!(
+        BootstrapClaimResponse::decode(BootstrapClaimResponse::Done.encode()).unwrap(),
+        BootstrapClaimResponse::Done
+    );
 }
 
 #[test]
@@ -300,12 +303,15 @@ fn boot_chain_lookup_distinguishes_same_other_later_and_forgotten() {
     }
     assert_ne!(boots.chain_hash(), before);
     let (last, hash) = (boots.last_boot(), boots.chain_hash());
-    assert_eq!(boots.find_boot(first), BootLookup::Same);
-    assert_eq!(boots.find_boot(BootRecord { nonce: 1, ..first }), BootLookup::OtherNonce);
-    assert_eq!(boots.find_boot(BootRecord { boot: BootNumber(last.boot.0 + 1), nonce: 0 }), BootLookup::Later);
+    assert_eq!(boots.find_boot(first), BootChainLookupResult::Same);
+    assert_eq!(boots.find_boot(BootRecord { nonce: 1, ..first }), BootChainLookupResult::OtherNonce);
+    assert_eq!(
+        boots.find_boot(BootRecord { boot: BootNumber(last.boot.0 + 1), nonce: 0 }),
+        BootChainLookupResult::Later
+    );
     boots.add_boot(5);
-    assert_eq!(boots.find_boot(first), BootLookup::Forgotten);
-    assert_eq!(boots.find_boot(last), BootLookup::Same);
+    assert_eq!(boots.find_boot(first), BootChainLookupResult::Forgotten);
+    assert_eq!(boots.find_boot(last), BootChainLookupResult::Same);
     let mut bytes = BytesMut::new();
     boots.put(&mut bytes);
     let again = BootChain::get(&mut bytes.freeze()).unwrap();
@@ -320,12 +326,12 @@ fn boot_chain_lookup_distinguishes_same_other_later_and_forgotten() {
 
 proptest! {
     #[test]
-    fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn decoding_arbitrary_bytes_as_peer_messages_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let body = Bytes::from(bytes.clone());
-        drop(StatusExchange::decode(body.clone()));
+        drop(PeerStatusMessage::decode(body.clone()));
         drop(BootstrapClaim::decode(body.clone()));
-        drop(ReleaseClaimRequest::decode(body.clone()));
-        drop(ClaimResponse::decode(body.clone()));
+        drop(BootstrapUnclaimRequest::decode(body.clone()));
+        drop(BootstrapClaimResponse::decode(body.clone()));
         drop(PeerRequestRefusal::decode(body.clone()));
         drop(ConnectionRefusal::decode(body.clone()));
         drop(BootChain::get(&mut body.clone()));
@@ -336,7 +342,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_hellos_never_panic(at in 10_usize..143, value in any::<u8>()) {
+    fn decoding_damaged_peer_hellos_never_panics(at in 10_usize..143, value in any::<u8>()) {
         let mut bytes = sample_hello().encode().to_vec();
         bytes[at] = value;
         futures_util::FutureExt::now_or_never(read_handshake_message(&bytes));

@@ -106,7 +106,7 @@ async fn address_that_reaches_the_wrong_node_is_reported() {
 
 /// Operators mix the two ports up, and would mistake any other error for a node failure.
 #[tokio::test(start_paused = true)]
-async fn a_port_that_speaks_http_is_recognised() {
+async fn dialling_an_http_port_as_a_peer_is_diagnosed() {
     with_seed(36, async {
         let fabric = SimNetwork::new(36);
         let [a, _b] = start_node_pair(&fabric).await;
@@ -125,7 +125,7 @@ async fn a_port_that_speaks_http_is_recognised() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn garbage_and_other_protocol_versions_get_a_refusal() {
+async fn peer_port_refuses_garbage_and_other_protocol_versions() {
     with_seed(22, async {
         let fabric = SimNetwork::new(22);
         let [a, b] = start_node_pair(&fabric).await;
@@ -189,7 +189,7 @@ async fn half_open_handshakes_are_limited_and_time_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unknown_requests_are_refused_and_bad_frames_disconnect() {
+async fn unknown_peer_requests_are_refused_and_bad_frames_disconnect() {
     with_seed(24, async {
         let fabric = SimNetwork::new(24);
         let b = EchoTransportNode::start(
@@ -328,7 +328,7 @@ async fn rejected_status_exchange_closes_the_connection() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn stop_refusal_is_trusted_only_from_the_intended_member() {
+async fn node_obeys_a_stop_refusal_only_from_the_member_it_dialled() {
     for (cluster, node, token, believed) in [
         (9, 2, "", true),
         (8, 2, "", false),
@@ -370,7 +370,7 @@ async fn stop_refusal_is_trusted_only_from_the_intended_member() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn newer_connection_replaces_the_older_one() {
+async fn newer_peer_connection_replaces_the_older_one() {
     with_seed(33, async {
         let fabric = SimNetwork::new(33);
         let b = EchoTransportNode::start(
@@ -511,7 +511,7 @@ async fn all_addresses_of_a_name_are_tried_within_one_connect_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn address_from_the_newest_boot_wins() {
+async fn peer_address_from_the_newest_boot_wins() {
     with_seed(42, async {
         let [a, _b] = start_node_pair(&SimNetwork::new(42)).await;
         let places = || a.transport.inner.peer_state(NodeId(2)).unwrap().candidate_addresses();

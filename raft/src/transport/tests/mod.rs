@@ -119,7 +119,7 @@ fn echo_callbacks(
         is_newer_than_map: Arc::new(|_| false),
         handshake_info: Arc::new(move || presented.handshake_info()),
         accept: Arc::new(move |_| refuse.clone().map_or(Ok(()), Err)),
-        make_exchange: Arc::new(StatusExchange::default),
+        make_exchange: Arc::new(PeerStatusMessage::default),
         on_exchange: Arc::new(move |node, _| {
             exchanges.lock().unwrap().push(node);
             refuse_exchange.clone().map_or(Ok(()), Err)

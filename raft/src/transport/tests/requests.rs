@@ -15,7 +15,7 @@ use super::super::frame::{FrameWriteBuffer, HEAD_BYTES, PeerFrame};
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn requests_arrive_in_order_and_responses_as_they_complete() {
+async fn peer_requests_arrive_in_order_and_responses_as_they_complete() {
     with_seed(1, async {
         let [a, b] = start_node_pair(&SimNetwork::new(1)).await;
         let slow = a.request(2, "slow").unwrap();
@@ -33,7 +33,7 @@ async fn requests_arrive_in_order_and_responses_as_they_complete() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_requests_keep_their_order() {
+async fn many_peer_requests_arrive_in_the_order_sent() {
     with_seed(2, async {
         let [a, b] = start_node_pair(&SimNetwork::new(2)).await;
         let peer = a.transport.peer(NodeId(2)).unwrap();
@@ -57,7 +57,7 @@ async fn many_requests_keep_their_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn disconnect_loses_queued_requests_and_refuses_new_ones() {
+async fn peer_disconnect_loses_queued_requests_and_refuses_new_ones() {
     with_seed(3, async {
         let fabric = SimNetwork::new(3);
         let [a, b] = start_node_pair(&fabric).await;
@@ -74,7 +74,7 @@ async fn disconnect_loses_queued_requests_and_refuses_new_ones() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn broken_connection_is_reestablished() {
+async fn broken_peer_connection_is_reestablished() {
     with_seed(4, async {
         let fabric = SimNetwork::new(4);
         let [a, _b] = start_node_pair(&fabric).await;
@@ -107,7 +107,7 @@ async fn silent_peer_is_disconnected_and_reconnected_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn short_partition_loses_no_request() {
+async fn short_partition_loses_no_peer_request() {
     with_seed(6, async {
         let fabric = SimNetwork::new(6);
         let [a, b] = start_node_pair(&fabric).await;
@@ -167,7 +167,7 @@ async fn requests_beyond_the_inflight_limit_are_not_sent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_exchange_once_a_second_and_announce_themselves() {
+async fn peers_exchange_status_once_a_second_and_announce_addresses() {
     with_seed(8, async {
         let [a, b] = start_node_pair(&SimNetwork::new(8)).await;
         let count = || a.exchanges.lock().unwrap().len();
@@ -201,7 +201,7 @@ async fn a_snapshot_has_a_connection_of_its_own() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shutdown_closes_everything() {
+async fn transport_shutdown_closes_all_peer_connections() {
     with_seed(10, async {
         let fabric = SimNetwork::new(10);
         let [a, b] = start_node_pair(&fabric).await;
@@ -218,7 +218,7 @@ async fn shutdown_closes_everything() {
 }
 
 #[tokio::test]
-async fn requests_round_trip_over_real_tcp() {
+async fn peer_requests_round_trip_over_real_tcp() {
     with_seed(11, async {
         let listen = PeerAddress("127.0.0.1:0".into());
         let a = EchoTransportNode::start(Arc::new(TcpNetwork), &listen, TestTransportSpec::for_node(1)).await;

@@ -33,7 +33,7 @@ fn token_must_be_header_safe_and_long_enough() {
 }
 
 #[test]
-fn proof_is_valid_only_for_one_end_and_one_nonce() {
+fn token_proof_is_valid_only_for_one_end_and_one_nonce() {
     let mut said = HandshakeTranscript::new(&test_token(ONE));
     let HandshakeMessage::Seal(seal) = said.acceptor_seal() else { panic!("a seal is one") };
     assert!(said.verify_mac(token::HandshakeSide::Acceptor, &[], &seal).is_ok());
@@ -142,7 +142,7 @@ async fn acceptor_must_prove_that_it_knows_the_token() {
 
 /// The peer port has no users: a user's token is as wrong there as no token.
 #[tokio::test(start_paused = true)]
-async fn no_kind_of_request_is_served_without_the_token() {
+async fn no_kind_of_peer_request_is_served_without_the_token() {
     with_seed(45, async {
         let fabric = SimNetwork::new(45);
         let b =

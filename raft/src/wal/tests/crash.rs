@@ -8,7 +8,7 @@ use rand::{Rng, RngExt, SeedableRng};
 use rustix::io::Errno;
 
 use super::*;
-use crate::sys::disk::sim::{SimDiskRefusal, TornWriteMode};
+use crate::sys::disk::sim::{SimDiskFailureMode, TornWriteMode};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct ExpectedGroupLog {
@@ -133,17 +133,17 @@ impl WalCrashSimulation {
 
     /// Makes the disk refuse new data for a while.
     fn refuse_disk_writes(&mut self) {
-        let refused = [SimDiskRefusal::FileCreation, SimDiskRefusal::Changes][self.rng.random_range(0..2)];
+        let refused = [SimDiskFailureMode::FileCreation, SimDiskFailureMode::Changes][self.rng.random_range(0..2)];
         self.disk.set_refusal(refused(Errno::NOSPC.raw_os_error()));
         let (disk, ms) = (self.disk.clone(), self.rng.random_range(0..300));
         drop(spawn(async move {
             tokio::time::sleep(Duration::from_millis(ms)).await;
-            disk.set_refusal(SimDiskRefusal::Nothing);
+            disk.set_refusal(SimDiskFailureMode::Nothing);
         }));
     }
 
     fn crash(&mut self, opening: bool) {
-        self.disk.set_refusal(SimDiskRefusal::Nothing);
+        self.disk.set_refusal(SimDiskFailureMode::Nothing);
         // A unit that is rewritten with the same bytes may also turn to garbage; that is the one fault that recovery
         // cannot survive (see the log's module docs).
         if self.one_in(2) || opening && self.garbage {
@@ -319,7 +319,7 @@ impl WalCrashSimulation {
 }
 
 #[test]
-fn crashes_lose_nothing_durable_and_resurrect_nothing() {
+fn wal_crashes_lose_nothing_durable_and_resurrect_nothing() {
     for seed in 0..crate::test_rounds(80) {
         let run = std::panic::AssertUnwindSafe(|| {
             run_with_paused_time(seed, async {

@@ -51,7 +51,7 @@ fn reopen(disk: &SimDisk) -> Result<Wal, WalError> {
 }
 
 #[test]
-fn every_flipped_bit_is_detected() {
+fn wal_detects_every_flipped_bit() {
     run_with_paused_time(11, async {
         let mut disk = small_log().await;
         let all = batch_locations(&disk);
@@ -85,7 +85,7 @@ fn every_flipped_bit_is_detected() {
 }
 
 #[test]
-fn every_file_truncation_is_detected() {
+fn wal_detects_every_file_truncation() {
     run_with_paused_time(12, async {
         let mut disk = small_log().await;
         let all = batch_locations(&disk);
@@ -106,7 +106,7 @@ fn every_file_truncation_is_detected() {
 }
 
 #[test]
-fn an_unsynced_torn_tail_is_recovered() {
+fn wal_recovers_from_an_unsynced_torn_tail() {
     run_with_paused_time(13, async {
         for count in 0..600 {
             let disk = SimDisk::new(13);
@@ -131,10 +131,10 @@ fn an_unsynced_torn_tail_is_recovered() {
 }
 
 #[test]
-fn another_directorys_log_is_refused() {
+fn wal_of_another_data_directory_is_refused() {
     run_with_paused_time(14, async {
         let disk = small_log().await;
-        let other = WalLocation { id: DirectoryId(0xd2), ..test_location(&disk, 2) };
+        let other = WalDirectoryAndIdentity { id: DirectoryId(0xd2), ..test_location(&disk, 2) };
         let refused = open_wal(&other, WalOpenMode::Reopen, SMALL).expect_err("it is not its own");
         assert!(matches!(refused, WalError::Foreign { found: ID, .. }), "{refused}");
         assert!(has_all_entries(&reopen(&disk).expect("nothing was changed")));
@@ -142,7 +142,7 @@ fn another_directorys_log_is_refused() {
 }
 
 #[test]
-fn a_copied_segment_is_refused() {
+fn wal_refuses_a_copied_segment() {
     run_with_paused_time(15, async {
         let disk = small_log().await;
         let bytes = read_file(&disk, &segment_files(&disk)[0]);
@@ -154,7 +154,7 @@ fn a_copied_segment_is_refused() {
 }
 
 #[test]
-fn an_older_identity_is_refused() {
+fn wal_refuses_to_open_under_an_older_boot_number() {
     run_with_paused_time(16, async {
         let disk = small_log().await;
         let refused = open_wal(&test_location(&disk, 1), WalOpenMode::Reopen, SMALL).expect_err("it was used before");
@@ -164,7 +164,7 @@ fn an_older_identity_is_refused() {
 }
 
 #[test]
-fn a_first_start_never_erases_a_used_log() {
+fn first_start_never_erases_a_used_wal() {
     run_with_paused_time(17, async {
         let disk = small_log().await;
         let refused = open_wal(&test_location(&disk, 2), WalOpenMode::Create, SMALL).expect_err("it was in use");
@@ -185,7 +185,7 @@ fn a_first_start_never_erases_a_used_log() {
 }
 
 #[test]
-fn a_missing_log_with_an_identity_is_refused() {
+fn missing_wal_is_refused_if_the_node_has_an_identity() {
     let disk = SimDisk::new(18);
     disk.create_dir_all(Path::new(LOG)).expect("there is room");
     let refused = reopen(&disk).map(drop).expect_err("it is gone");
@@ -193,7 +193,7 @@ fn a_missing_log_with_an_identity_is_refused() {
 }
 
 #[test]
-fn a_newer_format_is_refused() {
+fn wal_refuses_a_newer_format_version() {
     run_with_paused_time(19, async {
         let disk = small_log().await;
         let path = segment_files(&disk)[0].clone();
@@ -205,7 +205,7 @@ fn a_newer_format_is_refused() {
 }
 
 #[test]
-fn a_value_that_imitates_a_batch_is_not_recovered_as_one() {
+fn wal_recovery_does_not_mistake_a_value_for_a_batch() {
     run_with_paused_time(20, async {
         // A forger knows everything but the secret: the directory's id, the segment and the block
         // that the value will lie at. It claims that very much was synced.

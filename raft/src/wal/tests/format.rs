@@ -34,7 +34,7 @@ const TERM: &str = "0500000000000000 0100000001000000";
 const AT: &str = "0500000000000000 0100000001000000 0700000000000000";
 
 #[test]
-fn record_encodings_are_stable() {
+fn wal_record_encodings_are_stable() {
     let position = log_position(5, 7);
     assert_golden_bytes(&WalRecord::Truncate(sample_group(), None), &format!("03 {GROUP} 00"));
     assert_golden_bytes(&WalRecord::Truncate(sample_group(), Some(9)), &format!("03 {GROUP} 01 0900000000000000"));
@@ -52,7 +52,7 @@ fn record_encodings_are_stable() {
 }
 
 #[test]
-fn entry_and_state_encodings_are_stable() {
+fn wal_entry_and_raft_state_encodings_are_stable() {
     let membership = WalEntryPayload::Membership(Bytes::from_static(&[1]));
     let blank = LogEntry { position: log_position(5, 9), payload: WalEntryPayload::Blank };
     let entries = vec![text_entry(5, 7, "ab"), LogEntry { position: log_position(5, 8), payload: membership }, blank];
@@ -73,7 +73,7 @@ fn entry_and_state_encodings_are_stable() {
 }
 
 #[test]
-fn unknown_records_are_refused() {
+fn wal_refuses_unknown_record_types() {
     for bytes in [&[0; 9][..], &[12; 9], &[0xff; 64]] {
         assert_eq!(decode_records(&Bytes::from_static(bytes)), None);
     }
@@ -100,7 +100,7 @@ fn sample_header() -> WalBatchHeader {
 }
 
 #[test]
-fn header_encoding_is_stable() {
+fn wal_header_encoding_is_stable() {
     let secret = ChecksumSeed(*b"0123456789abcdef");
     let mut buffer = WalBatchBuffer::default();
     buffer.begin_batch();
@@ -120,7 +120,7 @@ fn header_encoding_is_stable() {
 }
 
 #[test]
-fn a_batch_verifies_only_with_its_own_checksum_seed() {
+fn wal_batch_verifies_only_with_its_own_checksum_seed() {
     let secret = ChecksumSeed(*b"0123456789abcdef");
     let mut buffer = WalBatchBuffer::default();
     buffer.begin_segment_head(secret, 0x10000);

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn entries_are_visible_at_once_and_callbacks_run_after_the_sync() {
+fn wal_entries_are_visible_at_once_and_callbacks_run_after_the_sync() {
     run_with_paused_time(1, async {
         let disk = SimDisk::new(1);
         let node = start_wal(&disk, 1, SMALL).expect("it opens");
@@ -27,7 +27,7 @@ fn entries_are_visible_at_once_and_callbacks_run_after_the_sync() {
 }
 
 #[test]
-fn appends_during_a_sync_share_the_next_sync() {
+fn wal_appends_during_a_sync_share_the_next_sync() {
     run_with_paused_time(2, async {
         let disk = SimDisk::new(2);
         let node = start_wal(&disk, 1, SMALL).expect("it opens");
@@ -51,7 +51,7 @@ fn appends_during_a_sync_share_the_next_sync() {
 }
 
 #[test]
-fn records_without_a_waiter_are_not_synced() {
+fn wal_records_without_a_waiter_are_not_synced() {
     run_with_paused_time(3, async {
         let disk = SimDisk::new(3);
         let node = start_wal(&disk, 1, SMALL).expect("it opens");
@@ -79,7 +79,7 @@ fn records_without_a_waiter_are_not_synced() {
 }
 
 #[test]
-fn large_appends_are_split_and_called_back_once() {
+fn large_wal_appends_are_split_and_called_back_once() {
     run_with_paused_time(4, async {
         let disk = SimDisk::new(4);
         let node = start_wal(&disk, 1, SMALL).expect("it opens");
@@ -117,7 +117,7 @@ async fn purged_log(disk: &SimDisk) -> RunningWal {
 }
 
 #[test]
-fn starting_from_an_older_snapshot_undoes_purges() {
+fn wal_started_from_an_older_snapshot_restores_purged_entries() {
     run_with_paused_time(6, async {
         let disk = SimDisk::new(6);
         let node = purged_log(&disk).await;
@@ -185,7 +185,7 @@ async fn append_vote(log: &GroupLog) {
 }
 
 #[test]
-fn a_dropped_group_keeps_its_vote() {
+fn wal_keeps_the_vote_of_a_dropped_raft_group() {
     run_with_paused_time(9, async {
         let disk = SimDisk::new(9);
         let node = purged_log(&disk).await;
@@ -224,13 +224,13 @@ fn a_failed_sync_closes_the_log_and_runs_no_callback() {
 }
 
 #[test]
-fn the_writer_thread_writes_to_a_real_disk() {
+fn wal_writer_thread_writes_to_a_real_disk() {
     let directory = tempfile::tempdir().expect("a directory");
     let disk: Arc<dyn Disk> = Arc::new(crate::sys::disk::RealDisk);
     for boot in 1..=3 {
         let start = if boot == 1 { WalOpenMode::Create } else { WalOpenMode::Reopen };
         let directory = directory.path().join("log");
-        let place = WalLocation { disk: Arc::clone(&disk), directory, id: ID, boot: BootNumber(boot) };
+        let place = WalDirectoryAndIdentity { disk: Arc::clone(&disk), directory, id: ID, boot: BootNumber(boot) };
         let (wal, writer) = open_wal(&place, start, SMALL).expect("it opens");
         let (batches, thread) = (wal.stats().batches, writer.spawn_thread());
         run_with_paused_time(boot, async {

@@ -4,7 +4,7 @@ use rustix::io::Errno;
 use steadfast_codec::limits;
 
 use super::*;
-use crate::sys::disk::sim::SimDiskRefusal;
+use crate::sys::disk::sim::SimDiskFailureMode;
 
 /// Appends `bytes` to a group, if there is room, and lets it snapshot all of it twice.
 async fn append_and_purge(node: &RunningWal, shard: u32, index: u64, bytes: usize) {
@@ -16,7 +16,7 @@ async fn append_and_purge(node: &RunningWal, shard: u32, index: u64, bytes: usiz
 }
 
 #[test]
-fn segment_files_are_reused() {
+fn wal_segment_files_are_reused() {
     run_with_paused_time(21, async {
         let disk = SimDisk::new(21);
         let node = start_wal(&disk, 1, SMALL).expect("it opens");
@@ -30,7 +30,7 @@ fn segment_files_are_reused() {
 }
 
 #[test]
-fn an_idle_group_does_not_pin_the_log() {
+fn idle_raft_group_does_not_pin_wal_segments() {
     run_with_paused_time(22, async {
         let disk = SimDisk::new(22);
         let node = start_wal(&disk, 1, SMALL).expect("it opens");
@@ -42,7 +42,7 @@ fn an_idle_group_does_not_pin_the_log() {
             append_and_purge(&node, 2, index, 3_000).await;
             assert!(node.wal.stats().segments <= 4, "{:?}", node.wal.stats());
         }
-        assert_eq!(*node.wal.watch_snapshot_demand().borrow(), SnapshotDemand::default());
+        assert_eq!(*node.wal.watch_snapshot_demand().borrow(), GroupsDueForSnapshot::default());
         node.stop().await;
         let node = start_wal(&disk, 2, SMALL).expect("it opens");
         let quiet = node.group_log(1);
@@ -87,12 +87,12 @@ fn a_group_that_never_snapshots_is_reported_and_fills_the_log() {
         tokio::time::sleep(Duration::from_millis(2)).await;
         assert!(node.wal.reserve_for_proposal(3_000).is_ok(), "{:?}", node.wal.stats());
         assert!(node.wal.stats().segments <= 2);
-        assert_eq!(*pressure.borrow(), SnapshotDemand::default());
+        assert_eq!(*pressure.borrow(), GroupsDueForSnapshot::default());
     });
 }
 
 #[test]
-fn groups_are_asked_to_snapshot_one_at_a_time() {
+fn wal_asks_raft_groups_to_snapshot_one_at_a_time() {
     run_with_paused_time(26, async {
         let config = WalConfig { segments_max: 100, memory_bytes_max: 300_000, ..SMALL };
         let node = start_wal(&SimDisk::new(26), 1, config).expect("it opens");
@@ -160,7 +160,7 @@ fn the_log_may_grow_with_the_data_where_the_disk_has_room() {
 }
 
 #[test]
-fn memory_is_bounded_and_leaders_leave_some_to_followers() {
+fn wal_memory_is_bounded_and_leaders_leave_some_to_followers() {
     run_with_paused_time(24, async {
         let config = WalConfig { segments_max: 100, memory_bytes_max: 200_000, ..SMALL };
         let disk = SimDisk::new(24);
@@ -190,7 +190,7 @@ fn memory_is_bounded_and_leaders_leave_some_to_followers() {
 }
 
 #[test]
-fn a_reservation_holds_space_until_dropped() {
+fn wal_reservation_holds_space_until_dropped() {
     run_with_paused_time(25, async {
         let config = WalConfig { segments_max: 100, memory_bytes_max: 200_000, ..SMALL };
         let node = start_wal(&SimDisk::new(25), 1, config).expect("it opens");
@@ -251,14 +251,14 @@ fn a_full_disk_refuses_entries_but_accepts_votes() {
 
 /// Without inodes, or beyond a quota, a disk seems to have room until a file is created.
 #[test]
-fn a_disk_that_cannot_create_files_counts_as_full() {
+fn wal_treats_a_disk_that_cannot_create_files_as_full() {
     run_with_paused_time(27, async {
         let disk = SimDisk::new(27);
         let config = WalConfig { segments_max: 50, ..SMALL };
         let node = start_wal(&disk, 1, config).expect("it opens");
         append_durably(&node.group_log(1), vec![text_entry(1, 0, "x")]).await;
         tokio::time::sleep(Duration::from_millis(5)).await;
-        disk.set_refusal(SimDiskRefusal::FileCreation(Errno::NOSPC.raw_os_error()));
+        disk.set_refusal(SimDiskFailureMode::FileCreation(Errno::NOSPC.raw_os_error()));
         let mut index = 1;
         while let Ok(_room) = node.wal.reserve_for_proposal(3_000) {
             append_durably(&node.group_log(1), vec![sized_entry(1, index, 3_000)]).await;
@@ -267,7 +267,7 @@ fn a_disk_that_cannot_create_files_counts_as_full() {
         }
         assert_eq!(node.wal.reserve_for_proposal(3_000).map(drop), Err(WalFullError::Disk));
         assert!(node.wal.is_disk_full() && 5 < index, "{index}");
-        disk.set_refusal(SimDiskRefusal::Nothing);
+        disk.set_refusal(SimDiskFailureMode::Nothing);
         tokio::time::sleep(limits::SEGMENT_RETRY_INTERVAL).await;
         node.wal.refresh_free_space();
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -277,8 +277,8 @@ fn a_disk_that_cannot_create_files_counts_as_full() {
 
 #[test]
 fn writes_blocked_by_a_full_disk_resume_when_space_returns() {
-    let full = |errno: Errno| SimDiskRefusal::FileCreation(errno.raw_os_error());
-    let frozen = |errno: Errno| SimDiskRefusal::Changes(errno.raw_os_error());
+    let full = |errno: Errno| SimDiskFailureMode::FileCreation(errno.raw_os_error());
+    let frozen = |errno: Errno| SimDiskFailureMode::Changes(errno.raw_os_error());
     for (refused, expected) in [
         (full(Errno::NOSPC), WalFullError::Disk),
         (full(Errno::MFILE), WalFullError::Log),
@@ -298,7 +298,7 @@ fn writes_blocked_by_a_full_disk_resume_when_space_returns() {
             let saved = count.load(Ordering::Relaxed);
             assert!(saved < 59, "{refused:?}: there was room for all");
             assert_eq!(node.wal.reserve_for_proposal(1).map(drop), Err(expected), "{refused:?}");
-            disk.set_refusal(SimDiskRefusal::Nothing);
+            disk.set_refusal(SimDiskFailureMode::Nothing);
             tokio::time::sleep(2 * limits::LOG_RETRY_INTERVAL).await;
             assert_eq!(count.load(Ordering::Relaxed), 59, "{refused:?}");
             node.stop().await;

@@ -532,7 +532,7 @@ fn run_random_path(rules: WalModelRules, seed: u64) -> Result<(), String> {
 }
 
 #[test]
-fn model_loses_no_synced_batch_on_random_paths() {
+fn wal_model_loses_no_synced_batch_on_random_paths() {
     for seed in 0..crate::test_rounds(10_000) {
         if let Err(error) = run_random_path(ALL, seed) {
             panic!("seed {seed}: {error}");
@@ -544,7 +544,7 @@ fn model_loses_no_synced_batch_on_random_paths() {
 const DEPTH: u32 = 4;
 
 #[test]
-fn model_loses_no_synced_batch_on_any_short_path() {
+fn wal_model_loses_no_synced_batch_on_any_short_path() {
     let mut choice = ModelChoiceSource::Path { taken: vec![], at: 0 };
     loop {
         if let Err(error) = WalModel::new(ALL, 0, &mut choice).run(DEPTH) {
@@ -558,7 +558,7 @@ fn model_loses_no_synced_batch_on_any_short_path() {
 }
 
 #[test]
-fn dropping_any_model_rule_breaks_recovery() {
+fn dropping_any_wal_model_rule_breaks_recovery() {
     let without: [(&str, WalModelRules); 7] = [
         ("boots", WalModelRules { boots: false, ..ALL }),
         ("rewrite", WalModelRules { rewrite: false, ..ALL }),

@@ -7,7 +7,7 @@ use steadfast_codec::limits;
 use super::super::archive::{self, SegmentBatchReader};
 use super::super::record::{WalRecord, find_entries};
 use super::*;
-use crate::sys::disk::sim::SimDiskRefusal;
+use crate::sys::disk::sim::SimDiskFailureMode;
 
 /// A log that keeps two or three entries in memory.
 const FORGETFUL: WalConfig = WalConfig { segments_max: 100, memory_bytes_max: 9_000, ..SMALL };
@@ -52,7 +52,7 @@ fn recent_entries_come_from_memory_and_older_ones_from_disk() {
 }
 
 #[test]
-fn a_segment_being_read_is_not_reused() {
+fn wal_segment_being_read_is_not_reused() {
     run_with_paused_time(32, async {
         let disk = SimDisk::new(32);
         let node = start_wal(&disk, 1, FORGETFUL).expect("it opens");
@@ -115,7 +115,7 @@ fn entries_purged_or_truncated_during_a_read_are_not_returned() {
 
 /// A batch may hold entries, their truncation and their replacements; or the replacements come in a later one.
 #[test]
-fn the_last_entry_written_at_an_index_is_returned() {
+fn wal_returns_the_last_entry_written_at_an_index() {
     run_with_paused_time(34, async {
         let disk = SimDisk::new(34);
         let node = start_wal(&disk, 1, FORGETFUL).expect("it opens");
@@ -140,7 +140,7 @@ fn the_last_entry_written_at_an_index_is_returned() {
 
 /// Freeing a segment relocates entries, and a full disk may delay that write for long.
 #[test]
-fn entries_stay_readable_while_their_relocation_is_blocked() {
+fn wal_entries_stay_readable_while_their_relocation_is_blocked() {
     run_with_paused_time(35, async {
         let disk = SimDisk::new(35);
         let node = start_wal(&disk, 1, FORGETFUL).expect("it opens");
@@ -148,11 +148,11 @@ fn entries_stay_readable_while_their_relocation_is_blocked() {
         append_each(&node.group_log(1), &entries).await;
         node.stop().await;
         let (wal, mut writer) = open_wal(&test_location(&disk, 2), WalOpenMode::Reopen, FORGETFUL).expect("it opens");
-        disk.set_refusal(SimDiskRefusal::Changes(Errno::NOSPC.raw_os_error()));
+        disk.set_refusal(SimDiskFailureMode::Changes(Errno::NOSPC.raw_os_error()));
         let mut records = vec![WalRecord::Replace(group_id(1), 0, entries.clone().into())];
         writer.tail.write_batch(&mut records).expect_err("there is no room");
         assert_eq!(wal.group_log(group_id(1)).entries_in(0..99), entries, "not where they will be");
-        disk.set_refusal(SimDiskRefusal::Nothing);
+        disk.set_refusal(SimDiskFailureMode::Nothing);
         writer.tail.write_batch(&mut records).expect("there is room");
         assert_eq!(wal.group_log(group_id(1)).entries_in(0..99), entries, "where they are now");
     });

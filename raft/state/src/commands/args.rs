@@ -12,7 +12,7 @@ use super::number::{parse_float, parse_long_double};
 use crate::failure::{Failure, FailureKind};
 
 #[derive(Debug)]
-pub struct ArgParser<'a> {
+pub struct RedisArgParser<'a> {
     operation: &'static CommandSpec,
     args: std::slice::Iter<'a, Bytes>,
     release: ReleaseVersion,
@@ -81,7 +81,7 @@ impl ExpiryTime {
     }
 }
 
-impl<'a> ArgParser<'a> {
+impl<'a> RedisArgParser<'a> {
     pub(crate) fn new(operation: &'static CommandSpec, words: &'a [Bytes]) -> Self {
         Self { operation, args: words.iter(), release: ReleaseVersion::FIRST }
     }

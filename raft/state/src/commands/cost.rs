@@ -27,14 +27,14 @@ const LCS_STEPS: u64 = 1 << 14;
 /// What an operation declares of its work and its reply. [`Cost::KEYS`] is safe for most; a closer one is faster.
 #[derive(Clone, Copy, Debug)]
 pub struct Cost {
-    work: Work,
-    reply: ReplySize,
+    work: WorkEstimate,
+    reply: ReplySizeClass,
     searches: bool,
 }
 
 /// What the steps of a call depend on besides its arguments.
 #[derive(Clone, Copy, Debug)]
-enum Work {
+enum WorkEstimate {
     Fixed(u64),
     /// The strings of its keys.
     Strings,
@@ -50,7 +50,7 @@ enum Work {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum ReplySize {
+enum ReplySizeClass {
     Short,
     ValueWithGet,
     Value,
@@ -59,43 +59,43 @@ enum ReplySize {
 
 impl Cost {
     /// It may visit all that its keys hold.
-    pub(crate) const KEYS: Self = Self::of(Work::Keys);
+    pub(crate) const KEYS: Self = Self::of(WorkEstimate::Keys);
     /// It visits about one item for each argument.
-    pub(crate) const ARGUMENTS: Self = Self::of(Work::Fixed(0));
+    pub(crate) const ARGUMENTS: Self = Self::of(WorkEstimate::Fixed(0));
     /// It takes one item, unless a count follows its key.
-    pub(crate) const POP: Self = Self::of(Work::Pop);
+    pub(crate) const POP: Self = Self::of(WorkEstimate::Pop);
     /// It stores a string again, but leaves a collection in place.
-    pub(crate) const STRINGS: Self = Self::of(Work::Strings);
+    pub(crate) const STRINGS: Self = Self::of(WorkEstimate::Strings);
     /// It may write the longest string.
-    pub(crate) const LONGEST_STRING: Self = Self::of(Work::Fixed(STRING_STEPS_MAX));
+    pub(crate) const LONGEST_STRING: Self = Self::of(WorkEstimate::Fixed(STRING_STEPS_MAX));
     /// It changes one HyperLogLog.
-    pub(crate) const SKETCH: Self = Self::of(Work::Fixed(SKETCH_STEPS));
+    pub(crate) const SKETCH: Self = Self::of(WorkEstimate::Fixed(SKETCH_STEPS));
     /// It merges one for each argument.
-    pub(crate) const SKETCHES: Self = Self::of(Work::Scan { steps: 0, steps_per_word: SKETCH_STEPS });
+    pub(crate) const SKETCHES: Self = Self::of(WorkEstimate::Scan { steps: 0, steps_per_word: SKETCH_STEPS });
     /// It scans the bits of a string.
-    pub(crate) const BIT_SCAN: Self = Self::of(Work::Scan { steps: STRING_STEPS_MAX, steps_per_word: 0 });
+    pub(crate) const BIT_SCAN: Self = Self::of(WorkEstimate::Scan { steps: STRING_STEPS_MAX, steps_per_word: 0 });
     /// It fills the table of `LCS`.
-    pub(crate) const LCS: Self = Self::of(Work::Scan { steps: LCS_STEPS, steps_per_word: 0 });
+    pub(crate) const LCS: Self = Self::of(WorkEstimate::Scan { steps: LCS_STEPS, steps_per_word: 0 });
     /// Its work does not depend on the size of its keys alone.
-    pub(crate) const UNBOUNDED: Self = Self::of(Work::Fixed(UNBOUNDED_STEPS));
+    pub(crate) const UNBOUNDED: Self = Self::of(WorkEstimate::Fixed(UNBOUNDED_STEPS));
 
-    const fn of(work: Work) -> Self {
-        Self { work, reply: ReplySize::Any, searches: false }
+    const fn of(work: WorkEstimate) -> Self {
+        Self { work, reply: ReplySizeClass::Any, searches: false }
     }
 
     /// Its reply takes a few bytes.
     pub(crate) const fn short_reply(self) -> Self {
-        Self { reply: ReplySize::Short, ..self }
+        Self { reply: ReplySizeClass::Short, ..self }
     }
 
     /// Its reply is one value; for a pop, unless it has a count.
     pub(crate) const fn value_reply(self) -> Self {
-        Self { reply: ReplySize::Value, ..self }
+        Self { reply: ReplySizeClass::Value, ..self }
     }
 
     /// Its reply is one value with the option `GET`, and else short.
     pub(crate) const fn value_reply_with_get(self) -> Self {
-        Self { reply: ReplySize::ValueWithGet, ..self }
+        Self { reply: ReplySizeClass::ValueWithGet, ..self }
     }
 
     /// As a read, it may visit far more items than it returns.
@@ -115,18 +115,20 @@ impl RedisCall {
             |key| keyspace.key_bytes(key).saturating_sub(keyspace.collection_bytes(key)) / STRING_BYTES_PER_STEP;
         let collection = |key| keyspace.collection_bytes(key) / COLLECTION_BYTES_PER_STEP;
         let data_steps = match self.cost().work {
-            Work::Fixed(steps) => steps,
-            Work::Strings => self.keys().map(string).sum(),
-            Work::Pop if self.args.len() == 1 => 0,
+            WorkEstimate::Fixed(steps) => steps,
+            WorkEstimate::Strings => self.keys().map(string).sum(),
+            WorkEstimate::Pop if self.args.len() == 1 => 0,
             _ if self.may_amplify_writes() => UNBOUNDED_STEPS,
-            Work::Keys | Work::Pop | Work::Scan { .. } => self.keys().map(|key| string(key) + collection(key)).sum(),
+            WorkEstimate::Keys | WorkEstimate::Pop | WorkEstimate::Scan { .. } => {
+                self.keys().map(|key| string(key) + collection(key)).sum()
+            }
         };
         self.args.len() as u64 + data_steps + self.string_steps()
     }
 
     /// Returns its steps of scanning strings, which its budget of items does not bound.
     pub(super) fn string_steps(&self) -> u64 {
-        let Work::Scan { steps, steps_per_word } = self.cost().work else { return 0 };
+        let WorkEstimate::Scan { steps, steps_per_word } = self.cost().work else { return 0 };
         steps + steps_per_word * self.args.len() as u64
     }
 
@@ -134,12 +136,12 @@ impl RedisCall {
     pub fn reply_bytes_max(&self) -> usize {
         let Cost { work, reply, .. } = self.cost();
         let gets = || self.args.iter().skip(2).any(|option| option.eq_ignore_ascii_case(b"GET"));
-        let has_count = matches!(work, Work::Pop) && self.args.len() != 1;
+        let has_count = matches!(work, WorkEstimate::Pop) && self.args.len() != 1;
         match reply {
-            ReplySize::ValueWithGet if gets() => limits::VALUE_BYTES_MAX,
-            ReplySize::Value if !has_count => limits::VALUE_BYTES_MAX,
-            ReplySize::Short | ReplySize::ValueWithGet => 0,
-            ReplySize::Value | ReplySize::Any => limits::REPLY_BYTES_MAX,
+            ReplySizeClass::ValueWithGet if gets() => limits::VALUE_BYTES_MAX,
+            ReplySizeClass::Value if !has_count => limits::VALUE_BYTES_MAX,
+            ReplySizeClass::Short | ReplySizeClass::ValueWithGet => 0,
+            ReplySizeClass::Value | ReplySizeClass::Any => limits::REPLY_BYTES_MAX,
         }
     }
 

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_match_as_in_redis() {
+    fn glob_patterns_match_as_in_redis() {
         let yes = ["*", "user:*", "u*r:*2", "user:4?", "user:[0-9]2", "user:[^5]2", "us\\er:42"];
         for pattern in yes {
             assert!(glob_matches(pattern.as_bytes(), b"user:42"), "{pattern}");

@@ -1,7 +1,7 @@
 //! Operations on data: one file each, from which everything else is derived.
 //!
 //! ```text
-//!   SET k v EX 60  -->  CommandSpec    -->  ArgParser    -->  handler      -->  CallReply
+//!   SET k v EX 60  -->  CommandSpec    -->  RedisArgParser    -->  handler      -->  CallReply
 //!   name, arguments     by its number       bad arguments     pure, on every    rendered by HTTP,
 //!                       in the log          stop here         replica alike     Redis and the CLI
 //! ```
@@ -15,7 +15,7 @@
 //! 1. An operation's position in the list is its permanent number: logs store it.
 //! 2. An entry has the same results in every later release: replicas of two releases apply the same entries. So each
 //!    operation is listed under the release that brought it, a later option says so with
-//!    [`ArgParser::require_release`], and a changed limit or behaviour depends on [`WriteView::release`].
+//!    [`RedisArgParser::require_release`], and a changed limit or behaviour depends on [`KeyspaceWriteView::release`].
 //! 3. An operation that fails has changed nothing.
 
 use std::sync::LazyLock;
@@ -48,11 +48,11 @@ pub mod zset;
 #[cfg(test)]
 mod tests;
 
-use crate::context::CallContext;
-use crate::keyspace::{EntryChanges, Keyspace, ReadView, WriteView};
-use args::{ArgParser, CommandArity};
+use crate::context::CommandLimitsAndSeed;
+use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceReadView, KeyspaceWriteView};
+use args::{CommandArity, RedisArgParser};
 use cost::Cost;
-use script::ScriptStage;
+use script::ScriptScratchKeyspace;
 
 macro_rules! operations {
     ($($release:ident: [$(&$folder:ident :: $file:ident $(:: $name:ident)*,)*],)*) => {
@@ -337,24 +337,24 @@ impl KeySpec {
 /// How an operation parses its arguments: it returns the action to run on the data.
 #[derive(Clone, Copy, Debug)]
 pub enum CommandHandler {
-    Read(fn(&mut ArgParser<'_>) -> Result<ReadFn, Failure>),
+    Read(fn(&mut RedisArgParser<'_>) -> Result<ReadCommandFn, Failure>),
     /// It may write, at most its arguments plus one value.
-    Write(fn(&mut ArgParser<'_>) -> Result<WriteFn, Failure>),
+    Write(fn(&mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure>),
     /// It may write far more than its arguments: other keys' data, packed payloads, or whole blocks.
-    Copy(fn(&mut ArgParser<'_>) -> Result<WriteFn, Failure>),
+    Copy(fn(&mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure>),
     /// It runs a script, of which only the effects are logged: see [`script`].
-    Script(fn(&mut ArgParser<'_>) -> Result<(), Failure>),
+    Script(fn(&mut RedisArgParser<'_>) -> Result<(), Failure>),
     /// Its results may differ between machines, so it is executed like a script.
-    Nondeterministic(fn(&mut ArgParser<'_>) -> Result<StagedFn, Failure>),
+    Nondeterministic(fn(&mut RedisArgParser<'_>) -> Result<StagedCommandFn, Failure>),
 }
 
 /// Reads. It depends only on its inputs: replicas must agree (decision 2).
-pub type ReadFn = Box<dyn FnOnce(&ReadView<'_>) -> Result<CallReply, Failure>>;
+pub type ReadCommandFn = Box<dyn FnOnce(&KeyspaceReadView<'_>) -> Result<CallReply, Failure>>;
 /// Writes, under the same rule.
-pub type WriteFn = Box<dyn FnOnce(&mut WriteView<'_>) -> Result<CallReply, Failure>>;
+pub type WriteCommandFn = Box<dyn FnOnce(&mut KeyspaceWriteView<'_>) -> Result<CallReply, Failure>>;
 
 /// Writes through other operations, which are what is logged.
-pub type StagedFn = Box<dyn FnOnce(&mut ScriptStage) -> Result<CallReply, Failure>>;
+pub type StagedCommandFn = Box<dyn FnOnce(&mut ScriptScratchKeyspace) -> Result<CallReply, Failure>>;
 
 impl From<Failure> for CallReply {
     fn from(failure: Failure) -> Self {
@@ -428,7 +428,7 @@ pub fn validate_call(call: &RedisCall, release: ReleaseVersion) -> Result<&'stat
         let why = format!("the command has {words} words; one has at most {words_max}, so send several");
         return Err(Failure::limit_exceeded(why));
     }
-    let mut args = ArgParser::new(operation, &call.args);
+    let mut args = RedisArgParser::new(operation, &call.args);
     let parsed = match operation.handler {
         CommandHandler::Read(parse) => parse(&mut args).map(drop),
         CommandHandler::Write(parse) | CommandHandler::Copy(parse) => parse(&mut args).map(drop),
@@ -457,8 +457,8 @@ pub(crate) fn run_read_calls(
     calls: &[RedisCall],
     keyspace: &Keyspace,
     now: LogTime,
-    mut context: CallContext,
-) -> ReadOutcome {
+    mut context: CommandLimitsAndSeed,
+) -> ReadResultsOrExpiry {
     let (mut outputs, mut bytes, mut due) = (Vec::with_capacity(calls.len()), 0, None);
     let (mut visited, mut built) = (0, 0);
     for call in calls {
@@ -484,19 +484,24 @@ pub(crate) fn run_read_calls(
 
 /// The results of read-only calls; or the deadline of a key that is still in the state but expired by the reader's
 /// time. The state's time must then advance first, or a key could be absent in one reply and present in the next.
-pub type ReadOutcome = Result<Vec<CallReply>, LogTime>;
+pub type ReadResultsOrExpiry = Result<Vec<CallReply>, LogTime>;
 
-fn run_read_call(call: &RedisCall, view: &ReadView<'_>) -> CallReply {
+fn run_read_call(call: &RedisCall, view: &KeyspaceReadView<'_>) -> CallReply {
     let run = || {
         let operation = CommandSpec::by_number(call.operation).ok_or("unknown command")?;
         let CommandHandler::Read(parse) = operation.handler else { return Err("this command writes".into()) };
-        parse(&mut ArgParser::new(operation, &call.args))?(view)
+        parse(&mut RedisArgParser::new(operation, &call.args))?(view)
     };
     run().unwrap_or_else(CallReply::from)
 }
 
 /// Runs a call of an entry.
-fn run_call(call: &RedisCall, keyspace: &mut Keyspace, changes: &mut EntryChanges, context: CallContext) -> CallReply {
+fn run_call(
+    call: &RedisCall,
+    keyspace: &mut Keyspace,
+    changes: &mut AppliedKeyChanges,
+    context: CommandLimitsAndSeed,
+) -> CallReply {
     if !call.is_write() {
         let output = run_read_call(call, &keyspace.read_view(keyspace.now(), context));
         return check_reply_size(output, context.reply_bytes_max).unwrap_or_else(CallReply::from);
@@ -521,8 +526,8 @@ fn quota_checked_keys(call: &RedisCall) -> Vec<&[u8]> {
 fn write_if_reply_fits(
     call: &RedisCall,
     keyspace: &mut Keyspace,
-    changes: &mut EntryChanges,
-    context: CallContext,
+    changes: &mut AppliedKeyChanges,
+    context: CommandLimitsAndSeed,
 ) -> CallReply {
     if limits::VALUE_BYTES_MAX < context.reply_bytes_max {
         // A write's reply is at most one value or its budget, so it is never undone.
@@ -547,13 +552,13 @@ pub(crate) fn check_reply_size(output: CallReply, bytes_max: usize) -> Result<Ca
     }
 }
 
-fn run_write_call(call: &RedisCall, edit: &mut WriteView<'_>) -> CallReply {
+fn run_write_call(call: &RedisCall, edit: &mut KeyspaceWriteView<'_>) -> CallReply {
     let mut run = || {
         let operation = CommandSpec::by_number(call.operation).ok_or("unknown command")?;
         let (CommandHandler::Write(parse) | CommandHandler::Copy(parse)) = operation.handler else {
             return Err("this command does not write".into());
         };
-        parse(&mut ArgParser::new(operation, &call.args))?(edit.set_event_name(operation.name))
+        parse(&mut RedisArgParser::new(operation, &call.args))?(edit.set_event_name(operation.name))
     };
     run().unwrap_or_else(CallReply::from)
 }

@@ -5,7 +5,7 @@ use steadfast_codec::types::Key;
 use super::{CommandHandler, CommandSpec};
 use crate::entry::access::UserRights;
 use crate::entry::call::RedisCall;
-use crate::entry::request::{KeyCommand, RequestMode, WriteRequest};
+use crate::entry::request::{KeyCommand, WriteAtomicityMode, WriteRequest};
 use crate::permissions::{AccessDenied, CommandPermission, RequiredAccess};
 
 impl CommandPermission {
@@ -33,7 +33,7 @@ impl UserRights {
     /// a single command is part of the write, and `WATCH` was checked when it read.
     pub fn check_request(&self, request: &WriteRequest) -> Result<(), AccessDenied> {
         let check = |permission, key: &Key| self.check_access(&permission, [key.as_bytes()]);
-        if let RequestMode::Transaction { .. } = request.mode {
+        if let WriteAtomicityMode::Transaction { .. } = request.mode {
             request.conditions.iter().try_for_each(|it| check(CommandPermission::GET, &it.key))?;
         }
         request.all_commands().try_for_each(|command| match command {
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_of_one_role_do_not_apply_to_keys_of_another() {
+    fn acl_commands_of_one_role_do_not_apply_to_keys_of_another() {
         let rights = UserRights(vec![test_grant("", "a:", "+@hash -hdel"), test_grant("b:", "c:", "+@all")]);
         for command in ["HSET a:1 f v", "HGET a:1 f", "GET b:1", "DEL c:1", "SORT_RO c:l GET b:*"] {
             assert!(allows_command(&rights, command), "{command}");
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn http_requests_are_checked_as_their_redis_commands() {
+    fn http_requests_need_the_acl_rights_of_their_redis_commands() {
         use CommandPermission as P;
         for permission in [P::GET, P::SET, P::INCRBY, P::DEL, P::DUMP] {
             let (number, _) = CommandSpec::by_name(permission.name.as_bytes()).unwrap();
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_narrowed_to_granted_prefixes() {
+    fn acl_narrows_a_key_listing_to_the_granted_prefixes() {
         let rights = UserRights(vec![test_grant("b/2 a/ a/x", "b/1", "+@all"), test_grant("c", "", "+get")]);
         let within = |prefix: &str| {
             let parts = rights.narrow_prefix(&CommandPermission::SCAN, prefix.as_bytes());

@@ -5,13 +5,13 @@ use steadfast_codec::types::{Key, Revision, Slot};
 
 use super::run_call;
 use super::string::increment::apply_increment;
-use crate::context::CallContext;
+use crate::context::CommandLimitsAndSeed;
 use crate::entry::call::RedisCall;
 use crate::entry::namespace::NamespaceViolation;
-use crate::entry::reply::{AbortReason, KeyResult, VersionedValue, WriteResult};
-use crate::entry::request::{Condition, KeyCommand, Predicate, RequestMode, WriteRequest};
-use crate::keyspace::stored::StoredKey;
-use crate::keyspace::{EntryChanges, Keyspace, WriteView};
+use crate::entry::reply::{AbortReason, KeyCommandResult, VersionedValue, WriteResult};
+use crate::entry::request::{Condition, KeyCommand, Predicate, WriteAtomicityMode, WriteRequest};
+use crate::keyspace::stored::StoredKeyValue;
+use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceWriteView};
 use crate::limit;
 
 impl WriteRequest {
@@ -54,11 +54,11 @@ impl Condition {
             Predicate::Present => stored().is_some(),
             Predicate::RevisionIs(revision) => keyspace.condition_revision(&self.key) == Some(*revision),
             Predicate::ValueIs(value) => {
-                let plain = stored().and_then(StoredKey::as_string);
+                let plain = stored().and_then(StoredKeyValue::as_string);
                 plain.is_some_and(|plain| plain.value_bytes() == value.as_bytes())
             }
             Predicate::Unchanged { revision, since } => {
-                stored().map_or(Revision(0), StoredKey::revision) == *revision
+                stored().map_or(Revision(0), StoredKeyValue::revision) == *revision
                     && !since.is_some_and(|since| keyspace.has_changed_since(&self.key, since))
             }
         }
@@ -69,17 +69,17 @@ impl Condition {
 pub(crate) fn execute(
     request: &WriteRequest,
     keyspace: &mut Keyspace,
-    changes: &mut EntryChanges,
+    changes: &mut AppliedKeyChanges,
 ) -> Result<WriteResult, NamespaceViolation> {
     let succeeded = request.conditions_hold(keyspace);
     let commands = match &request.mode {
         _ if succeeded => &request.commands[..],
-        RequestMode::Transaction { otherwise, .. } => &otherwise[..],
-        RequestMode::Single => {
+        WriteAtomicityMode::Transaction { otherwise, .. } => &otherwise[..],
+        WriteAtomicityMode::Single => {
             let stored = request.conditions.first().and_then(|it| keyspace.get(&it.key));
-            return Ok(WriteResult::ConditionFailed { current: stored.map(StoredKey::revision) });
+            return Ok(WriteResult::ConditionFailed { current: stored.map(StoredKeyValue::revision) });
         }
-        RequestMode::Batch(_) => return Ok(WriteResult::ConditionFailed { current: None }),
+        WriteAtomicityMode::Batch(_) => return Ok(WriteResult::ConditionFailed { current: None }),
     };
     let checkpoint = keyspace.savepoint_for_limits(|| namespace_limited_keys(commands), changes);
     let result = run_commands(commands, &request.mode, succeeded, keyspace, changes);
@@ -97,12 +97,12 @@ fn namespace_limited_keys(commands: &[KeyCommand]) -> Vec<&[u8]> {
 
 fn run_commands(
     commands: &[KeyCommand],
-    mode: &RequestMode,
+    mode: &WriteAtomicityMode,
     succeeded: bool,
     keyspace: &mut Keyspace,
-    changes: &mut EntryChanges,
+    changes: &mut AppliedKeyChanges,
 ) -> WriteResult {
-    let aborts_at_limit = matches!(mode, RequestMode::Batch(options) if options.is_transaction);
+    let aborts_at_limit = matches!(mode, WriteAtomicityMode::Batch(options) if options.is_transaction);
     let may_abort = |command: &KeyCommand| match command {
         KeyCommand::Get(_) | KeyCommand::Increment(_) => true,
         KeyCommand::Put { .. } | KeyCommand::Delete(_) => false,
@@ -111,15 +111,17 @@ fn run_commands(
     // A command that fails has changed nothing, so only those before the last that may abort are ever undone.
     let undoable = commands.iter().rposition(may_abort).unwrap_or(0);
     let mut start = (0 < undoable).then(|| keyspace.savepoint(changes));
-    let (before, mut context) = (keyspace.revision(), CallContext::of(mode));
+    let (before, mut context) = (keyspace.revision(), CommandLimitsAndSeed::of(mode));
     let mut results = SmallVec::with_capacity(commands.len());
     for (index, command) in commands.iter().enumerate() {
         if let Some(start) = start.as_mut().filter(|_| index < undoable && command.is_write()) {
             command.keys().for_each(|key| start.undo.save(keyspace, key));
         }
         let aborted = match run_command(command, before, keyspace, changes, &mut context) {
-            Ok(KeyResult::Output(output)) if aborts_at_limit && let Some(why) = limit::abort_error_for(&output) => {
-                WriteResult::executed([KeyResult::Output(why.into())])
+            Ok(KeyCommandResult::Output(output))
+                if aborts_at_limit && let Some(why) = limit::abort_error_for(&output) =>
+            {
+                WriteResult::executed([KeyCommandResult::Output(why.into())])
             }
             Ok(result) => {
                 results.push(result);
@@ -135,7 +137,7 @@ fn run_commands(
         }
         return aborted;
     }
-    let changed = matches!(mode, RequestMode::Transaction { .. }) && before < keyspace.revision();
+    let changed = matches!(mode, WriteAtomicityMode::Transaction { .. }) && before < keyspace.revision();
     WriteResult::Executed { succeeded, changed, results }
 }
 
@@ -144,9 +146,9 @@ fn run_command(
     command: &KeyCommand,
     before: Revision,
     keyspace: &mut Keyspace,
-    changes: &mut EntryChanges,
-    context: &mut CallContext,
-) -> Result<KeyResult, AbortReason> {
+    changes: &mut AppliedKeyChanges,
+    context: &mut CommandLimitsAndSeed,
+) -> Result<KeyCommandResult, AbortReason> {
     let room = context.reply_bytes_max;
     let mut edit = keyspace.begin_write(changes, *context).continuing_mutation(before);
     Ok(match command {
@@ -154,23 +156,25 @@ fn run_command(
             let found = get_versioned_value(&edit, key)?;
             let bytes = found.as_ref().map_or(0, |found| found.value.as_bytes().len());
             context.reply_bytes_max = room.checked_sub(bytes).ok_or(AbortReason::ReadTooLarge)?;
-            KeyResult::Found(found)
+            KeyCommandResult::Found(found)
         }
         KeyCommand::Put { key, value, ttl } => {
             let deadline = ttl.map(|ttl| edit.deadline_after(ttl)).or_else(|| edit.default_deadline(key));
-            KeyResult::Stored { created: !edit.set_event_name("SET").put(key, value, deadline), deadline }
+            KeyCommandResult::Stored { created: !edit.set_event_name("SET").put(key, value, deadline), deadline }
         }
-        KeyCommand::Delete(key) => KeyResult::Deleted { existed: edit.set_event_name("DEL").remove(key) },
-        KeyCommand::Increment(asked) => KeyResult::Incremented(apply_increment(edit.set_event_name("INCRBY"), asked)?),
+        KeyCommand::Delete(key) => KeyCommandResult::Deleted { existed: edit.set_event_name("DEL").remove(key) },
+        KeyCommand::Increment(asked) => {
+            KeyCommandResult::Incremented(apply_increment(edit.set_event_name("INCRBY"), asked)?)
+        }
         KeyCommand::Call(call) => {
             let output = run_call(call, keyspace, changes, *context);
             *context = context.for_next_call(room.saturating_sub(output.approx_bytes()));
-            KeyResult::Output(output)
+            KeyCommandResult::Output(output)
         }
     })
 }
 
-fn get_versioned_value(edit: &WriteView<'_>, key: &Key) -> Result<Option<VersionedValue>, AbortReason> {
+fn get_versioned_value(edit: &KeyspaceWriteView<'_>, key: &Key) -> Result<Option<VersionedValue>, AbortReason> {
     let Some(stored) = edit.get(key) else { return Ok(None) };
     let value = stored.as_string().ok_or(AbortReason::WrongType)?.value();
     Ok(Some(VersionedValue { value, revision: stored.revision(), deadline: stored.deadline() }))

@@ -4,14 +4,14 @@
 use bytes::Bytes;
 use steadfast_codec::types::Key;
 
-use super::ReadFn;
-use super::args::{ArgParser, SYNTAX_ERROR, parse_cursor};
+use super::ReadCommandFn;
+use super::args::{RedisArgParser, SYNTAX_ERROR, parse_cursor};
 use super::glob::glob_matches;
 use super::hash::HashReadView;
-use crate::context::VisitBudget;
+use crate::context::ItemVisitBudget;
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::ReadView;
+use crate::keyspace::KeyspaceReadView;
 use crate::values::map::{FieldMap, FieldPair};
 
 pub(crate) const SCAN_SYNOPSIS: &str = "key cursor [MATCH pattern] [COUNT count]";
@@ -25,7 +25,7 @@ struct CollectionScanArgs {
 }
 
 impl CollectionScanArgs {
-    fn parse(args: &mut ArgParser<'_>) -> Result<Self, Failure> {
+    fn parse(args: &mut RedisArgParser<'_>) -> Result<Self, Failure> {
         let (key, cursor) = (args.next_key()?, parse_cursor(args.next_bytes()?)?);
         let (mut pattern, mut count) = (None, 10);
         while let Some(option) = args.next_option() {
@@ -40,17 +40,18 @@ impl CollectionScanArgs {
     }
 }
 
-type FindMembersFn = for<'a> fn(&'a ReadView<'_>, &Key) -> Result<Option<MemberSource<'a>>, Failure>;
+type ScanCollectionLookupFn =
+    for<'a> fn(&'a KeyspaceReadView<'_>, &Key) -> Result<Option<ScannedCollection<'a>>, Failure>;
 
 #[derive(Clone, Copy, Debug)]
-pub enum MemberSource<'a> {
+pub enum ScannedCollection<'a> {
     /// Of a set, or a sorted one.
     Members(&'a FieldMap),
     /// Of a hash, whose fields may have expired.
     Fields(HashReadView<'a>),
 }
 
-impl<'a> MemberSource<'a> {
+impl<'a> ScannedCollection<'a> {
     fn stored_map(self) -> &'a FieldMap {
         match self {
             Self::Members(map) => map,
@@ -66,7 +67,7 @@ impl<'a> MemberSource<'a> {
     }
 
     /// Returns the live entries, if some stored ones have expired.
-    fn live_if_any_expired(self, mut visits: VisitBudget<'_>) -> Result<Option<Vec<FieldPair<'a>>>, Failure> {
+    fn live_if_any_expired(self, mut visits: ItemVisitBudget<'_>) -> Result<Option<Vec<FieldPair<'a>>>, Failure> {
         let Self::Fields(fields) = self else { return Ok(None) };
         if fields.live_count() == fields.stored_fields().len() {
             return Ok(None);
@@ -78,10 +79,10 @@ impl<'a> MemberSource<'a> {
 
 /// Parses a collection scan. `value` renders the value of each returned name.
 pub(crate) fn parse_collection_scan(
-    args: &mut ArgParser<'_>,
-    find: FindMembersFn,
+    args: &mut RedisArgParser<'_>,
+    find: ScanCollectionLookupFn,
     value: fn(FieldPair<'_>) -> Option<CallReply>,
-) -> Result<ReadFn, Failure> {
+) -> Result<ReadCommandFn, Failure> {
     let CollectionScanArgs { key, cursor, pattern, count } = CollectionScanArgs::parse(args)?;
     Ok(Box::new(move |view| {
         // A name may be as long as a value, and come with one.
@@ -102,11 +103,11 @@ pub(crate) fn parse_collection_scan(
 
 /// Parses a request for one or more random names. With `option`, `value` renders their values.
 pub(crate) fn parse_random_member(
-    args: &mut ArgParser<'_>,
+    args: &mut RedisArgParser<'_>,
     option: &'static str,
-    find: FindMembersFn,
+    find: ScanCollectionLookupFn,
     value: fn(FieldPair<'_>) -> CallReply,
-) -> Result<ReadFn, Failure> {
+) -> Result<ReadCommandFn, Failure> {
     let key = args.next_key()?;
     let count = if 0 < args.remaining() { Some(args.next_integer()?) } else { None };
     if count == Some(i64::MIN) {

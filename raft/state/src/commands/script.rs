@@ -18,16 +18,16 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 use steadfast_codec::types::{LogTime, Slot};
 
-use super::args::{ArgParser, NOT_AN_INTEGER, parse_integer};
+use super::args::{NOT_AN_INTEGER, RedisArgParser, parse_integer};
 use super::cost::Cost;
 use super::{CommandHandler, CommandSpec, KeySpec, run_call, run_read_call};
-use crate::context::CallContext;
+use crate::context::CommandLimitsAndSeed;
 use crate::entry::access::UserRights;
 use crate::entry::call::{CallReply, RedisCall, ScriptPublishedMessage, ScriptTimeLimit};
-use crate::entry::request::BatchOptions;
+use crate::entry::request::BatchExecutionContext;
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::undo::UndoLog;
-use crate::keyspace::{EntryChanges, Keyspace, ReadView};
+use crate::keyspace::{AppliedKeyChanges, Keyspace, KeyspaceReadView};
 use crate::permissions::{AccessDenied, AclCategory, CommandPermission};
 
 const EVAL_SYNOPSIS: &str = "script numkeys [key ...] [arg ...]";
@@ -71,7 +71,7 @@ const NOT_ALLOWED_HERE: Failure = Failure::from_static(
     "This Redis command is not allowed from script here, though it is in Redis",
 );
 
-fn check_script_args(args: &mut ArgParser<'_>) -> Result<(), Failure> {
+fn check_script_args(args: &mut RedisArgParser<'_>) -> Result<(), Failure> {
     args.next_bytes()?;
     let count = parse_integer(args.next_bytes()?).ok_or_else(|| {
         let is_function = args.command_name().starts_with("fcall");
@@ -141,13 +141,13 @@ pub(crate) enum ScriptKeyScope {
 
 /// A copy of the data on which calls run before they are logged.
 #[derive(Debug, Default)]
-pub struct ScriptStage {
+pub struct ScriptScratchKeyspace {
     keyspace: Keyspace,
     /// The context of the next recorded call.
-    context: Option<CallContext>,
-    unlogged_context: Option<CallContext>,
+    context: Option<CommandLimitsAndSeed>,
+    unlogged_context: Option<CommandLimitsAndSeed>,
     written: Vec<RedisCall>,
-    /// What undoes the innermost [`ScriptStage::run_atomically`], while there is one.
+    /// What undoes the innermost [`ScriptScratchKeyspace::run_atomically`], while there is one.
     undo: Option<UndoLog>,
     /// Messages to publish once the calls are logged.
     published: Vec<ScriptPublishedMessage>,
@@ -161,13 +161,13 @@ pub struct ScriptStage {
     rights: Option<UserRights>,
 }
 
-impl ScriptStage {
+impl ScriptScratchKeyspace {
     /// Stages the calls of `batch` on this keyspace.
-    pub fn new(keyspace: Keyspace, batch: &BatchOptions) -> Self {
-        let context = CallContext::from_batch(batch);
+    pub fn new(keyspace: Keyspace, batch: &BatchExecutionContext) -> Self {
+        let context = CommandLimitsAndSeed::from_batch(batch);
         let unlogged_context = context.for_next_call(context.reply_bytes_max);
         // The replies to a script's writes are never sent to a client.
-        let context = CallContext { reply_bytes_max: limits::SCRIPT_REPLIES_BYTES_MAX, ..context };
+        let context = CommandLimitsAndSeed { reply_bytes_max: limits::SCRIPT_REPLIES_BYTES_MAX, ..context };
         let (context, unlogged_context) = (Some(context), Some(unlogged_context));
         let (rights, is_brief) = (batch.script_rights.clone(), batch.script_time == ScriptTimeLimit::Brief);
         Self { keyspace, context, unlogged_context, rights, is_brief, ..Self::default() }
@@ -266,7 +266,7 @@ impl ScriptStage {
     pub fn run_nondeterministic(&mut self, call: &RedisCall) -> Result<CallReply, Failure> {
         let operation = CommandSpec::by_number(call.operation).ok_or("unknown command")?;
         let CommandHandler::Nondeterministic(parse) = operation.handler else { return Err(NOT_ALLOWED.into()) };
-        parse(&mut ArgParser::new(operation, &call.args))?(self)
+        parse(&mut RedisArgParser::new(operation, &call.args))?(self)
     }
 
     /// Runs a nested call, which must not fail.
@@ -277,7 +277,7 @@ impl ScriptStage {
     }
 
     /// Returns what a read would see now.
-    pub(crate) fn view(&self) -> ReadView<'_> {
+    pub(crate) fn view(&self) -> KeyspaceReadView<'_> {
         self.keyspace.read_view(self.now(), self.unlogged_context.expect("a stage begins with what calls are given"))
     }
 
@@ -346,7 +346,7 @@ impl ScriptStage {
         }
         let largest = |keyspace: &Keyspace| call.keys().map(|key| keyspace.key_bytes(key)).max().unwrap_or(0);
         let (before, largest_before) = (self.keyspace.revision(), largest(&self.keyspace));
-        let output = run_call(call, &mut self.keyspace, &mut EntryChanges::default(), context);
+        let output = run_call(call, &mut self.keyspace, &mut AppliedKeyChanges::default(), context);
         if self.keyspace.revision() != before {
             let largest = Some(largest(&self.keyspace)).filter(|now| largest_before < *now);
             self.grown_key_bytes = self.grown_key_bytes.max(largest.unwrap_or(0));
@@ -371,7 +371,7 @@ impl ScriptStage {
                 output
             }
             Err(why) => {
-                self.keyspace.roll_back(undo, &mut EntryChanges::default());
+                self.keyspace.roll_back(undo, &mut AppliedKeyChanges::default());
                 (self.context, self.bytes) = (context, bytes);
                 self.written.truncate(written);
                 self.published.truncate(published);
@@ -395,8 +395,9 @@ impl ScriptStage {
 }
 
 /// Runs a script's source, and hands back the stage.
-pub type ScriptRunnerFn<'a> =
-    dyn FnMut(&ScriptInvocation<'_>, ScriptStage) -> (Result<CallReply, Failure>, ScriptStage) + Send + 'a;
+pub type ScriptRunnerFn<'a> = dyn FnMut(&ScriptInvocation<'_>, ScriptScratchKeyspace) -> (Result<CallReply, Failure>, ScriptScratchKeyspace)
+    + Send
+    + 'a;
 
 /// Connection and node commands, which scripts cannot use.
 const FORBIDDEN_COMMANDS: &[&[u8]] = &[

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn blocking_calls_report_their_keys_and_timeout() {
+    fn blocking_commands_are_parsed_into_their_keys_and_timeout() {
         assert_blocks_on("BLPOP a b 0", "a b", "LLEN", 0, "BLPOP b 0");
         assert_blocks_on("BRPOP b 0.25", "b", "LLEN", 250, "BRPOP b 0.25");
         assert_blocks_on("BZPOPMAX a b c 1e-9", "a b c", "ZCARD", 1, "BZPOPMAX b 1e-9");

@@ -114,9 +114,9 @@ mod tests {
 
     use super::*;
     use crate::entry::meta::MetaCommand;
-    use crate::entry::{CommandEntry, LogCommand};
+    use crate::entry::{CommandBatchLogEntry, LogCommand};
     use crate::machine::ShardStateMachine;
-    use crate::machine::content::StateLoader;
+    use crate::machine::content::SnapshotStateLoader;
 
     fn sample_users() -> UserDirectory {
         let grant = RoleGrant { read: vec!["a".into()], commands: vec!["+get".into()], ..RoleGrant::default() };
@@ -162,12 +162,12 @@ mod tests {
     }
 
     #[test]
-    fn users_survive_snapshots_and_stale_changes() {
+    fn acl_users_survive_a_snapshot_and_ignore_an_outdated_update() {
         let outdated = UserDirectory { version: 1, ..UserDirectory::default() };
         let commands = [sample_users(), outdated].map(|it| LogCommand::Meta(MetaCommand::Users(it.into())));
         let (mut state, commands) = (ShardStateMachine::default(), commands.into());
-        state.apply(&CommandEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
-        let mut loader = StateLoader::default();
+        state.apply(&CommandBatchLogEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+        let mut loader = SnapshotStateLoader::default();
         state.snapshot_chunks().for_each(|chunk| loader.feed(&chunk).unwrap());
         assert_eq!(**loader.finish().unwrap().cluster_map().users(), sample_users());
     }

@@ -18,7 +18,8 @@ use crate::failure::{Failure, FailureKind};
 use bytes::Bytes;
 use steadfast_codec::types::Key;
 use steadfast_codec::{
-    ByteSink, ByteSource, Decode, DecodeError, Encode, FieldFormat, LIST32, ListFormat, layout, limits,
+    ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LIST32, LengthPrefixedListCodec, layout,
+    limits,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,7 +113,7 @@ impl RedisCall {
 }
 
 /// The calls of a batch or of a forwarded query.
-pub const CALLS: ListFormat = ListFormat::U16(limits::SCRIPT_WRITES_MAX, "number of calls");
+pub const CALLS: LengthPrefixedListCodec = LengthPrefixedListCodec::U16(limits::SCRIPT_WRITES_MAX, "number of calls");
 
 // `words` may be longer than clients can send today: an entry that cannot be read would halt the shard.
 layout!(struct RedisCall { operation, args });

@@ -53,21 +53,21 @@ mod tests {
 
     use super::*;
     use crate::entry::meta::MetaCommand;
-    use crate::entry::{CommandEntry, LogCommand};
+    use crate::entry::{CommandBatchLogEntry, LogCommand};
     use crate::machine::ShardStateMachine;
-    use crate::machine::content::StateLoader;
+    use crate::machine::content::SnapshotStateLoader;
 
     /// These bytes are on users' disks.
     #[test]
-    fn libraries_encoding_is_stable_and_survives_snapshots() {
+    fn function_libraries_encoding_is_stable_and_survives_snapshots() {
         let golden = b"\0\0\0\0\0\0\0\x01\0\x01\0\x01l\0\0\0\x01c\0\x01\0\x01f\0\x01d\0\x01\0\x01x";
         let libraries = FunctionLibraries::get(&mut &golden[..]).unwrap();
         assert_eq!(libraries.find_function(b"F").unwrap().1.description, "d");
         assert!((0..golden.len()).all(|end| FunctionLibraries::get(&mut &golden[..end]).is_err()));
         let (mut state, commands) =
             (ShardStateMachine::default(), vec![LogCommand::Meta(MetaCommand::Libraries(libraries.into()))]);
-        state.apply(&CommandEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
-        let (mut loader, mut out) = (StateLoader::default(), BytesMut::new());
+        state.apply(&CommandBatchLogEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+        let (mut loader, mut out) = (SnapshotStateLoader::default(), BytesMut::new());
         state.snapshot_chunks().for_each(|chunk| loader.feed(&chunk).unwrap());
         loader.finish().unwrap().cluster_map().libraries().put(&mut out);
         assert_eq!(out, golden[..]);

@@ -4,7 +4,7 @@
 //! operators, or a deposed leader of the meta shard, never act on stale state. Reports (a node has joined,
 //! a shard's voters have changed) name the change they belong to instead.
 
-use steadfast_codec::types::{NodeId, OperationId, ReplicaId, ShardId};
+use steadfast_codec::types::{MembershipOperationId, NodeId, ReplicaId, ShardId};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipRequest {
@@ -37,7 +37,7 @@ pub enum MembershipRequest {
 
 /// A change of the map that is valid for only one version of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MapDecision {
+pub enum ClusterMapDecision {
     /// Begins an operation, numbered by the map version that this creates.
     Begin {
         request: MembershipRequest,
@@ -58,7 +58,7 @@ pub enum MapDecision {
     /// Removes a node from the map that has no replicas left, or could not join.
     RemoveNode { node: NodeId },
     End {
-        operation: OperationId,
+        operation: MembershipOperationId,
         /// Why it failed, if it did.
         failed: Option<String>,
     },

@@ -3,12 +3,12 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use steadfast_codec::types::{ClusterId, GroupId, MapEpoch, NodeId, ReleaseVersion, ReplicaId, ShardId, Slot};
+use steadfast_codec::types::{ClusterId, GroupId, NodeId, ReleaseVersion, ReplicaId, ShardId, Slot, SlotMapEpoch};
 
 use super::access::UserDirectory;
 use super::eviction::EvictionPolicy;
 use super::library::FunctionLibraries;
-use super::membership::{MapDecision, NodeAddresses};
+use super::membership::{ClusterMapDecision, NodeAddresses};
 use super::namespace::NamespaceTable;
 
 /// A change of the cluster map. Each is idempotent: a duplicate changes nothing.
@@ -21,7 +21,7 @@ pub enum MetaCommand {
     Activate {
         group: GroupId,
         /// The epoch of its record.
-        epoch: MapEpoch,
+        epoch: SlotMapEpoch,
     },
     /// Records a node's current addresses. Ignored if the node is unknown.
     Announce { node: NodeId, addresses: NodeAddresses },
@@ -56,8 +56,8 @@ pub enum MetaCommand {
     /// Applies a decision. Ignored unless the map is still the one it was based on.
     Decide {
         /// The version of that map.
-        at: MapEpoch,
-        decision: Box<MapDecision>,
+        at: SlotMapEpoch,
+        decision: Box<ClusterMapDecision>,
     },
 }
 
@@ -75,17 +75,17 @@ pub struct InitialClusterMap {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardRecord {
     pub group: GroupId,
-    pub phase: GroupPhase,
+    pub phase: GroupCreationPhase,
     /// The group's replicas, in order of leader preference: the first that can lead should.
     pub replicas: Vec<ReplicaId>,
     /// The slots that the shard owns. None: the meta shard.
     pub slots: Vec<RangeInclusive<Slot>>,
     /// The version of the slot map under which it owns them.
-    pub epoch: MapEpoch,
+    pub epoch: SlotMapEpoch,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GroupPhase {
+pub enum GroupCreationPhase {
     /// It may or may not exist yet; it has not been seen to own its slots.
     Creating,
     /// It exists and owns its slots.

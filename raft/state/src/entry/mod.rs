@@ -1,11 +1,11 @@
 //! Log entries, the commands in them, and the state machine's replies.
 //!
-//! A [`CommandEntry`] is a timestamp and a list of commands; each command has its own reply. Everything that
+//! A [`CommandBatchLogEntry`] is a timestamp and a list of commands; each command has its own reply. Everything that
 //! affects a result is in the entry or in the state, never in configuration (decision 2).
 
 use std::ops::RangeInclusive;
 
-use steadfast_codec::types::{LogTime, MapEpoch, Slot};
+use steadfast_codec::types::{LogTime, Slot, SlotMapEpoch};
 
 pub mod access;
 pub mod call;
@@ -24,7 +24,7 @@ use self::meta::MetaCommand;
 use self::request::WriteRequest;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CommandEntry {
+pub struct CommandBatchLogEntry {
     /// The leader's log time when it proposed the entry.
     pub stamp: LogTime,
     /// How many expired keys the entry removes at most.
@@ -47,7 +47,7 @@ pub enum LogCommand {
         /// Ascending, neither empty nor touching ranges.
         slots: Vec<RangeInclusive<Slot>>,
         /// The slot map version that assigns them.
-        epoch: MapEpoch,
+        epoch: SlotMapEpoch,
     },
     /// Changes the cluster's map, which the meta shard keeps.
     Meta(MetaCommand),

@@ -1,7 +1,7 @@
 //! What the state machine replies.
 
 use smallvec::SmallVec;
-use steadfast_codec::types::{LogTime, MapEpoch, Revision, Value};
+use steadfast_codec::types::{LogTime, Revision, SlotMapEpoch, Value};
 
 use super::call::CallReply;
 use super::increment::{IncrementError, IncrementResult};
@@ -25,19 +25,19 @@ pub enum CommandResult {
     /// The shard does not own the slot of one of its keys, so nothing changed.
     WrongShard {
         /// The version of the slot map that the shard knows. 0: it owns nothing yet.
-        epoch: MapEpoch,
+        epoch: SlotMapEpoch,
     },
     /// It would have exceeded a limit of a namespace, so nothing changed.
     OverLimit(Box<NamespaceViolation>),
     /// The shard owns the slots of its newest `OwnSlots`, this one or a later one.
     Owned {
         /// The version of the slot map in force.
-        epoch: MapEpoch,
+        epoch: SlotMapEpoch,
     },
     /// The cluster map has the requested change, or a state in which it is ignored.
     Meta {
         /// The map's count of changes.
-        version: MapEpoch,
+        version: SlotMapEpoch,
         /// Whether this command changed the map.
         changed: bool,
     },
@@ -53,7 +53,7 @@ pub enum WriteResult {
         /// Whether it is a transaction that changed a key, and so has a revision.
         changed: bool,
         /// One for each command. A batch that a limit undid has one for all: see [`crate::limit::find_abort_error`].
-        results: SmallVec<[KeyResult; 1]>,
+        results: SmallVec<[KeyCommandResult; 1]>,
     },
     /// A condition did not hold, so nothing ran.
     ConditionFailed {
@@ -73,7 +73,7 @@ pub enum WriteResult {
 
 /// The result of a [`KeyCommand`](super::request::KeyCommand).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeyResult {
+pub enum KeyCommandResult {
     /// The key was read.
     Found(Option<VersionedValue>),
     Stored {
@@ -116,22 +116,20 @@ pub enum AbortReason {
 
 impl WriteResult {
     /// Returns that of a single command or a batch that ran.
-    pub fn executed(results: impl IntoIterator<Item = KeyResult>) -> Self {
+    pub fn executed(results: impl IntoIterator<Item = KeyCommandResult>) -> Self {
         Self::Executed { succeeded: true, changed: false, results: results.into_iter().collect() }
     }
 
     /// Returns the results of its commands: none unless they ran.
-    pub fn results(&self) -> &[KeyResult] {
+    pub fn results(&self) -> &[KeyCommandResult] {
         if let Self::Executed { results, .. } = self { results } else { &[] }
     }
 
     /// Returns the replies of its calls.
     pub fn outputs(&self) -> impl Iterator<Item = &CallReply> {
-        self.results().iter().filter_map(
-            |result| {
-                if let KeyResult::Output(output) = result { Some(output) } else { None }
-            },
-        )
+        self.results()
+            .iter()
+            .filter_map(|result| if let KeyCommandResult::Output(output) = result { Some(output) } else { None })
     }
 
     /// Does the same by value. `None`: they did not run.
@@ -139,11 +137,9 @@ impl WriteResult {
         let Self::Executed { results, .. } = self else { return None };
         let mut outputs = Vec::with_capacity(results.len());
         outputs.extend(
-            results.into_iter().filter_map(
-                |result| {
-                    if let KeyResult::Output(output) = result { Some(output) } else { None }
-                },
-            ),
+            results
+                .into_iter()
+                .filter_map(|result| if let KeyCommandResult::Output(output) = result { Some(output) } else { None }),
         );
         Some(outputs)
     }

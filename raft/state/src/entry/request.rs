@@ -26,12 +26,12 @@ pub struct WriteRequest {
     /// Each sees what those before it did. Most requests have one, which needs no allocation.
     pub commands: SmallVec<[KeyCommand; 1]>,
     /// What a failed condition or command means for the others.
-    pub mode: RequestMode,
+    pub mode: WriteAtomicityMode,
 }
 
 /// The rules that a request runs by. The constructors of [`WriteRequest`] say which commands each takes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RequestMode {
+pub enum WriteAtomicityMode {
     /// One command, with at most one condition on its key.
     Single,
     /// As etcd's `Txn`: all commands take effect, with one revision, or none does. All keys are in one slot.
@@ -43,12 +43,12 @@ pub enum RequestMode {
     },
     /// As Redis: each call has its own revision and reply, and one that fails does not undo the others. Only if every
     /// replica runs 0.2 or later.
-    Batch(BatchOptions),
+    Batch(BatchExecutionContext),
 }
 
 /// What the calls of a batch depend on besides the data. It is in the entry because replicas must agree (decision 2).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BatchOptions {
+pub struct BatchExecutionContext {
     /// A release that all nodes run, as far as the sender knows. A shard applies this batch, and all later entries, by
     /// the rules of that release at least. Before 0.3 it is not encoded, and neither is `is_transaction`.
     pub release: ReleaseVersion,
@@ -129,7 +129,7 @@ impl WriteRequest {
         otherwise: Vec<KeyCommand>,
         read_bytes_max: u32,
     ) -> Self {
-        let mode = RequestMode::Transaction { otherwise, read_bytes_max };
+        let mode = WriteAtomicityMode::Transaction { otherwise, read_bytes_max };
         Self { conditions, commands: then.into(), mode }
     }
 
@@ -137,20 +137,20 @@ impl WriteRequest {
     pub fn batch(
         conditions: Vec<Condition>,
         calls: impl IntoIterator<Item = RedisCall>,
-        options: BatchOptions,
+        options: BatchExecutionContext,
     ) -> Self {
         let commands = calls.into_iter().map(KeyCommand::Call).collect();
-        Self { conditions, commands, mode: RequestMode::Batch(options) }
+        Self { conditions, commands, mode: WriteAtomicityMode::Batch(options) }
     }
 
     /// Returns its options, if it is a batch.
-    pub fn batch_options(&self) -> Option<&BatchOptions> {
-        if let RequestMode::Batch(options) = &self.mode { Some(options) } else { None }
+    pub fn batch_options(&self) -> Option<&BatchExecutionContext> {
+        if let WriteAtomicityMode::Batch(options) = &self.mode { Some(options) } else { None }
     }
 
     /// Returns them for a change.
-    pub fn batch_options_mut(&mut self) -> Option<&mut BatchOptions> {
-        if let RequestMode::Batch(options) = &mut self.mode { Some(options) } else { None }
+    pub fn batch_options_mut(&mut self) -> Option<&mut BatchExecutionContext> {
+        if let WriteAtomicityMode::Batch(options) = &mut self.mode { Some(options) } else { None }
     }
 
     /// Returns a batch whose scripts may run this long.
@@ -164,8 +164,8 @@ impl WriteRequest {
     /// Returns the commands that may run, whether or not the conditions hold.
     pub fn all_commands(&self) -> impl Iterator<Item = &KeyCommand> {
         let otherwise = match &self.mode {
-            RequestMode::Transaction { otherwise, .. } => &otherwise[..],
-            RequestMode::Single | RequestMode::Batch(_) => &[],
+            WriteAtomicityMode::Transaction { otherwise, .. } => &otherwise[..],
+            WriteAtomicityMode::Single | WriteAtomicityMode::Batch(_) => &[],
         };
         self.commands.iter().chain(otherwise)
     }
@@ -178,15 +178,15 @@ impl WriteRequest {
     /// Returns its size besides calls, which count by their arguments: a transaction's conditions and commands.
     pub fn transaction_item_count(&self) -> usize {
         match self.mode {
-            RequestMode::Single => 1,
-            RequestMode::Transaction { .. } => self.conditions.len() + self.all_commands().count(),
-            RequestMode::Batch(_) => 0,
+            WriteAtomicityMode::Single => 1,
+            WriteAtomicityMode::Transaction { .. } => self.conditions.len() + self.all_commands().count(),
+            WriteAtomicityMode::Batch(_) => 0,
         }
     }
 
     /// Whether it is a read-only transaction, for which an unknown outcome is harmless.
     pub fn is_read_only(&self) -> bool {
-        matches!(self.mode, RequestMode::Transaction { .. })
+        matches!(self.mode, WriteAtomicityMode::Transaction { .. })
             && self.all_commands().all(|command| matches!(command, KeyCommand::Get(_)))
     }
 }
@@ -194,7 +194,7 @@ impl WriteRequest {
 /// A put, delete or increment without a condition.
 impl From<KeyCommand> for WriteRequest {
     fn from(command: KeyCommand) -> Self {
-        Self { conditions: Vec::new(), commands: smallvec![command], mode: RequestMode::Single }
+        Self { conditions: Vec::new(), commands: smallvec![command], mode: WriteAtomicityMode::Single }
     }
 }
 

@@ -38,7 +38,7 @@ const FIFO_DECAYS: u64 = 4;
 const GHOST_DECAYS: u8 = 3;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct AccessStats {
+pub struct EvictionAccessStats {
     /// Frequency or recency.
     pub counts: FrequencySketch,
     /// S3-FIFO: keys recently evicted from the small queue.
@@ -53,7 +53,7 @@ pub fn key_hash(key: &[u8]) -> u32 {
     xxh3_64(key) as u32
 }
 
-impl AccessStats {
+impl EvictionAccessStats {
     /// Returns the frequency or recency of the key with this hash.
     pub fn estimate(&self, hash: u32) -> u8 {
         self.counts.estimate(hash)

@@ -11,8 +11,8 @@ use std::borrow::Cow;
 
 use steadfast_codec::types::{Key, Revision};
 
-use super::EntryChanges;
-use crate::keyspace::stored::StoredKey;
+use super::AppliedKeyChanges;
+use crate::keyspace::stored::StoredKeyValue;
 
 /// Prefix of a key's notification channel, whose messages are event names.
 pub const KEYSPACE_PREFIX: &[u8] = b"__keyspace@0__:";
@@ -53,9 +53,9 @@ impl KeyEffect {
     pub(crate) const UPDATED: Self = Self::Put { created: false, new_deadline: false };
 }
 
-impl EntryChanges {
+impl AppliedKeyChanges {
     /// Records the expiry or eviction of `removed`, unless it is a lease.
-    pub(super) fn record_removal(&mut self, removed: &StoredKey, effect: KeyEffect, revision: Revision) {
+    pub(super) fn record_removal(&mut self, removed: &StoredKeyValue, effect: KeyEffect, revision: Revision) {
         if !removed.is_lease() {
             let key = removed.to_key();
             self.events.push(KeyEvent { key, effect, operation: "".into(), revision });

@@ -22,12 +22,12 @@ use std::sync::Arc;
 
 use steadfast_codec::types::Revision;
 
-use super::access_stats::{AccessStats, key_hash};
+use super::access_stats::{EvictionAccessStats, key_hash};
 use super::event::KeyEffect;
-use super::{EntryChanges, Keyspace, accounted_bytes};
+use super::{AppliedKeyChanges, Keyspace, accounted_bytes};
 use crate::context::SeededRng;
 use crate::entry::eviction::{EvictionDirective, EvictionOrder, EvictionPolicy, EvictionScope};
-use crate::keyspace::stored::StoredKey;
+use crate::keyspace::stored::StoredKeyValue;
 
 const SAMPLE_POSITIONS: usize = 8;
 const KEYS_PER_POSITION: usize = 8;
@@ -59,7 +59,7 @@ impl Keyspace {
         &mut self,
         eviction: &EvictionDirective,
         before: Revision,
-        changes: &mut EntryChanges,
+        changes: &mut AppliedKeyChanges,
     ) {
         let EvictionDirective { policy, bytes_max, keys_max, .. } = *eviction;
         if let Some(order) = policy.order().filter(|_| policy.tracks_usage()) {
@@ -94,7 +94,7 @@ impl Keyspace {
     }
 
     /// Returns the usage counts and the number of keys of a namespace, or of the whole shard.
-    fn access_stats_mut(&mut self, namespace: Option<usize>) -> (&mut AccessStats, usize) {
+    fn access_stats_mut(&mut self, namespace: Option<usize>) -> (&mut EvictionAccessStats, usize) {
         let Some(index) = namespace else {
             return (Arc::make_mut(&mut self.access_stats), self.stored.len());
         };
@@ -116,12 +116,12 @@ impl Keyspace {
     }
 
     /// Returns some of the keys that the cluster's `policy` may evict.
-    pub(crate) fn sample_evictable(&self, policy: EvictionPolicy) -> Vec<&StoredKey> {
+    pub(crate) fn sample_evictable(&self, policy: EvictionPolicy) -> Vec<&StoredKeyValue> {
         let goal = EvictionTarget { namespace: None, policy, bytes_max: 0, keys_max: 0 };
         self.sample_for_target(&goal, &mut SeededRng::new(self.applied.0))
     }
 
-    fn evict_to_target(&mut self, goal: &EvictionTarget, before: Revision, changes: &mut EntryChanges) {
+    fn evict_to_target(&mut self, goal: &EvictionTarget, before: Revision, changes: &mut AppliedKeyChanges) {
         let Some(order) = goal.policy.order().filter(|_| self.exceeds_target(goal)) else { return };
         self.advance_time(self.now, goal.keys_max, changes);
         // All evictions are one mutation, so a client that saw a key evicted never sees it on a stale replica.
@@ -149,7 +149,7 @@ impl Keyspace {
         goal.namespace.is_some() || self.namespaces.protects_from(goal.policy)
     }
 
-    fn evict_key(&mut self, stored: &StoredKey, changes: &mut EntryChanges) {
+    fn evict_key(&mut self, stored: &StoredKeyValue, changes: &mut AppliedKeyChanges) {
         changes.keys.push(stored.to_key());
         changes.record_removal(stored, KeyEffect::Evicted, Revision(self.applied.0 + 1));
         let removed = self.remove(stored.key());
@@ -157,7 +157,12 @@ impl Keyspace {
         self.namespaces.count_eviction(stored.key());
     }
 
-    fn evict_next_to_expire(&mut self, goal: &EvictionTarget, before: Revision, changes: &mut EntryChanges) -> u64 {
+    fn evict_next_to_expire(
+        &mut self,
+        goal: &EvictionTarget,
+        before: Revision,
+        changes: &mut AppliedKeyChanges,
+    ) -> u64 {
         let (mut going, mut bytes) = (Vec::new(), 0);
         for due in self.deadlines.iter().take(goal.keys_max as usize) {
             if self.bytes - bytes <= goal.bytes_max {
@@ -174,7 +179,12 @@ impl Keyspace {
     }
 
     /// Pops keys from the small queue of S3-FIFO, and evicts the unused ones.
-    fn evict_from_small_queue(&mut self, goal: &EvictionTarget, before: Revision, changes: &mut EntryChanges) -> u32 {
+    fn evict_from_small_queue(
+        &mut self,
+        goal: &EvictionTarget,
+        before: Revision,
+        changes: &mut AppliedKeyChanges,
+    ) -> u32 {
         let (uses, keys) = self.access_stats_mut(goal.namespace);
         let small = uses.small_queue.clone();
         let due = small.len().saturating_sub(keys.div_ceil(SMALL_QUEUE_DIVISOR)).min(goal.keys_max as usize);
@@ -205,7 +215,7 @@ impl Keyspace {
 
     /// Whether the policies of the goal and of the key's own namespace both allow its eviction. A namespace may have
     /// changed its prefix since the key was queued.
-    fn may_evict(&self, goal: &EvictionTarget, stored: &StoredKey) -> bool {
+    fn may_evict(&self, goal: &EvictionTarget, stored: &StoredKeyValue) -> bool {
         let settings = self.namespaces.settings();
         let index = settings.find_by_key(stored.key()).ok();
         let own = index.and_then(|index| settings.list()[index].policy).unwrap_or(goal.policy);
@@ -213,7 +223,7 @@ impl Keyspace {
             && stored.is_in_scope(own.scope().min(goal.policy.scope()))
     }
 
-    fn evict_by_sampling(&mut self, goal: &EvictionTarget, before: Revision, changes: &mut EntryChanges) -> u64 {
+    fn evict_by_sampling(&mut self, goal: &EvictionTarget, before: Revision, changes: &mut AppliedKeyChanges) -> u64 {
         let mut rng = SeededRng::new(self.applied.0 ^ self.now.0.rotate_left(32));
         let (mut evicted, mut in_vain) = (0, 0);
         while self.exceeds_target(goal) && evicted < u64::from(goal.keys_max) && in_vain < EMPTY_SAMPLES_MAX {
@@ -231,7 +241,7 @@ impl Keyspace {
     }
 
     /// Returns a sample of the keys that existed `before`, best victims first.
-    fn sample_victims(&self, goal: &EvictionTarget, before: Revision, rng: &mut SeededRng) -> Vec<StoredKey> {
+    fn sample_victims(&self, goal: &EvictionTarget, before: Revision, rng: &mut SeededRng) -> Vec<StoredKeyValue> {
         let (seed, is_narrowed) = (rng.next_u64(), self.is_limited_by_namespaces(goal));
         let sample = self.sample_for_target(goal, rng);
         let older = sample.into_iter().filter(|stored| stored.revision() <= before);
@@ -248,7 +258,7 @@ impl Keyspace {
         drawn.into_iter().take(going).map(|(_, stored)| stored.clone()).collect()
     }
 
-    fn sample_for_target(&self, goal: &EvictionTarget, rng: &mut SeededRng) -> Vec<&StoredKey> {
+    fn sample_for_target(&self, goal: &EvictionTarget, rng: &mut SeededRng) -> Vec<&StoredKeyValue> {
         if self.is_limited_by_namespaces(goal) {
             self.sample_candidates(goal, rng)
         } else {
@@ -257,7 +267,7 @@ impl Keyspace {
     }
 
     /// Returns a sample of all keys that `policy` may evict.
-    fn sample_by_policy(&self, policy: EvictionPolicy, rng: &mut SeededRng) -> Vec<&StoredKey> {
+    fn sample_by_policy(&self, policy: EvictionPolicy, rng: &mut SeededRng) -> Vec<&StoredKeyValue> {
         let keys = if policy.evicts_all_keys() { self.stored.len() } else { self.deadlines.len() };
         if keys == 0 {
             return Vec::new();
@@ -280,7 +290,7 @@ impl Keyspace {
     }
 
     /// Returns a sample of the keys that namespaces leave to choose from.
-    fn sample_candidates(&self, goal: &EvictionTarget, rng: &mut SeededRng) -> Vec<&StoredKey> {
+    fn sample_candidates(&self, goal: &EvictionTarget, rng: &mut SeededRng) -> Vec<&StoredKeyValue> {
         let segments = self.namespaces.eviction_candidates(goal.policy, goal.namespace);
         let keys: usize = segments.iter().map(|it| it.usage.keys).sum();
         if keys == 0 {
@@ -303,7 +313,7 @@ impl Keyspace {
     }
 
     /// Returns a key's eviction rank: the lowest is evicted first.
-    fn eviction_rank(&self, goal: &EvictionTarget, stored: &StoredKey, seed: u64) -> (bool, u64, u64) {
+    fn eviction_rank(&self, goal: &EvictionTarget, stored: &StoredKeyValue, seed: u64) -> (bool, u64, u64) {
         let (hash, revision) = (key_hash(stored.key()), stored.revision().0);
         let (uses, keys) = match goal.namespace {
             Some(index) => (&self.namespaces.activity()[index].access_stats, self.namespaces.usage(index).keys),
@@ -321,7 +331,7 @@ impl Keyspace {
     }
 
     /// Returns what is stored under the key of an item of `deadlines`.
-    fn resolve_deadline_entry(&self, due: &StoredKey) -> &StoredKey {
+    fn resolve_deadline_entry(&self, due: &StoredKeyValue) -> &StoredKeyValue {
         self.stored.get(due.key()).expect("what has a deadline is stored")
     }
 }

@@ -1,4 +1,4 @@
-//! The keys and values of a shard, accessed only through [`ReadView`] for reads and [`WriteView`] for writes.
+//! The keys and values of a shard, accessed only through [`KeyspaceReadView`] for reads and [`KeyspaceWriteView`] for writes.
 //!
 //! # Invariants
 //!
@@ -20,10 +20,10 @@ use std::sync::Arc;
 
 use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision, TtlMs, Value};
 
-use self::stored::{CollectionType, StoredCollection, StoredKey, StoredString, StoredType};
+use self::stored::{CollectionType, StoredCollection, StoredKeyValue, StoredString, StoredType};
 use self::tree::{DeadlineOrder, KeyOrder, KeyTree, KeyTreeIter, TreeOrder};
 use self::usage::KeyTotals;
-use crate::context::{CallContext, ReplyBudget, SeededRng, VisitBudget};
+use crate::context::{CommandLimitsAndSeed, ItemVisitBudget, ReplyBudget, SeededRng};
 use crate::failure::{Failure, WRONG_TYPE};
 use crate::values::collection::{Collection, KeyContent};
 use crate::values::hash::Hash;
@@ -44,7 +44,7 @@ pub mod usage;
 #[cfg(test)]
 mod tests;
 
-use access_stats::AccessStats;
+use access_stats::EvictionAccessStats;
 
 use event::{FIELD_EXPIRY, KeyEffect, KeyEvent};
 use removals::RemovedKeyTable;
@@ -57,13 +57,13 @@ pub const KEY_OVERHEAD_BYTES: u64 = 96;
 const LAZY_FREE_ITEMS_MIN: usize = 1_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EntryChanges {
+pub struct AppliedKeyChanges {
     /// The keys that it changed, possibly repeated. Keys that merely expired are not listed.
     pub keys: Vec<Key>,
     /// What it did to each key, in order, expiry included.
     pub events: Vec<KeyEvent>,
     /// Large removed collections that are still to be freed.
-    pub to_free: Vec<StoredKey>,
+    pub to_free: Vec<StoredKeyValue>,
     /// How many keys it removed because their deadline had passed.
     pub expired: u64,
     /// How many it evicted. They are among `keys`.
@@ -72,9 +72,9 @@ pub struct EntryChanges {
     pub is_incomplete: bool,
 }
 
-impl EntryChanges {
-    fn defer_free_if_large(&mut self, gone: Option<StoredKey>) {
-        let is_large = |it: &StoredKey| it.as_collection().is_some_and(|it| LAZY_FREE_ITEMS_MIN < it.len());
+impl AppliedKeyChanges {
+    fn defer_free_if_large(&mut self, gone: Option<StoredKeyValue>) {
+        let is_large = |it: &StoredKeyValue| it.as_collection().is_some_and(|it| LAZY_FREE_ITEMS_MIN < it.len());
         self.to_free.extend(gone.filter(is_large));
     }
 }
@@ -97,7 +97,7 @@ pub struct Keyspace {
     now: LogTime,
     applied: Revision,
     /// Key usage counts. Empty unless a policy needs them.
-    access_stats: Arc<AccessStats>,
+    access_stats: Arc<EvictionAccessStats>,
     namespaces: namespaces::ShardNamespaces,
     /// The latest release that a batch has named, from 0.3 on.
     release: ReleaseVersion,
@@ -153,7 +153,7 @@ impl Keyspace {
                 stored.first_field_deadline().is_some_and(|end| end <= self.now)
             }
             stored => {
-                let last = stored.map(StoredKey::revision).unwrap_or_default();
+                let last = stored.map(StoredKeyValue::revision).unwrap_or_default();
                 since < last.max(self.removals.last_revision(key.as_bytes()))
             }
         }
@@ -182,12 +182,12 @@ impl Keyspace {
         self.expiring_bytes
     }
 
-    pub fn access_stats(&self) -> &AccessStats {
+    pub fn access_stats(&self) -> &EvictionAccessStats {
         &self.access_stats
     }
 
     /// Replaces the usage counts with those of a snapshot.
-    pub fn set_access_stats(&mut self, uses: AccessStats) {
+    pub fn set_access_stats(&mut self, uses: EvictionAccessStats) {
         self.access_stats = uses.into();
     }
 
@@ -196,17 +196,17 @@ impl Keyspace {
         0 < self.collections
     }
 
-    pub fn get(&self, key: &Key) -> Option<&StoredKey> {
+    pub fn get(&self, key: &Key) -> Option<&StoredKeyValue> {
         self.stored.get(key.as_bytes()).filter(|stored| stored.exists_at(self.now))
     }
 
     /// Returns the revision that conditions compare with: that of the key, or of a lease on it.
     pub(crate) fn condition_revision(&self, key: &Key) -> Option<Revision> {
-        self.get(key).or_else(|| self.lease(key)).map(StoredKey::revision)
+        self.get(key).or_else(|| self.lease(key)).map(StoredKeyValue::revision)
     }
 
     /// Returns the lease on `key`, if there is one. The key does not exist then.
-    fn lease(&self, key: &Key) -> Option<&StoredKey> {
+    fn lease(&self, key: &Key) -> Option<&StoredKeyValue> {
         let stored = self.stored.get(key.as_bytes())?;
         (stored.is_lease() && stored.is_unexpired_at(self.now)).then_some(stored)
     }
@@ -237,7 +237,7 @@ impl Keyspace {
     }
 
     /// Returns the highest key that is stored.
-    pub(crate) fn last(&self) -> Option<&StoredKey> {
+    pub(crate) fn last(&self) -> Option<&StoredKeyValue> {
         self.stored.last()
     }
 
@@ -245,12 +245,12 @@ impl Keyspace {
     /// removal.
     pub(crate) fn next_deadline(&self) -> Option<LogTime> {
         let first = [self.deadlines.first(), self.field_deadlines.first()];
-        first.into_iter().flatten().filter_map(StoredKey::deadline).min()
+        first.into_iter().flatten().filter_map(StoredKeyValue::deadline).min()
     }
 
     /// Returns how many keys and fields [`Keyspace::advance_time`] would remove at most.
     pub(crate) fn count_expired(&self, now: LogTime, count_max: u32) -> u64 {
-        let is_due = |due: &StoredKey| !due.exists_at(now);
+        let is_due = |due: &StoredKeyValue| !due.exists_at(now);
         let fields = if self.field_deadlines.first().is_some_and(is_due) { count_max } else { 0 };
         let keys = if self.deadlines.first().is_some_and(is_due) {
             self.deadlines.iter().take(count_max as usize).take_while(|it| is_due(it)).count()
@@ -262,7 +262,7 @@ impl Keyspace {
 
     /// Advances the time, never backwards, and removes up to `count_max` expired keys, ordered by deadline and then by
     /// key, and as many expired fields.
-    pub fn advance_time(&mut self, now: LogTime, count_max: u32, changes: &mut EntryChanges) {
+    pub fn advance_time(&mut self, now: LogTime, count_max: u32, changes: &mut AppliedKeyChanges) {
         self.now = self.now.max(now);
         for _ in 0..count_max {
             match self.deadlines.first() {
@@ -280,7 +280,7 @@ impl Keyspace {
     }
 
     /// Removes up to `count_max` fields that have expired, one hash after the other.
-    fn expire_fields(&mut self, mut count_max: usize, changes: &mut EntryChanges) {
+    fn expire_fields(&mut self, mut count_max: usize, changes: &mut AppliedKeyChanges) {
         while 0 < count_max
             && let Some(due) = self.field_deadlines.first()
             && !due.exists_at(self.now)
@@ -309,13 +309,17 @@ impl Keyspace {
     }
 
     /// Begins a mutation. Each key that it changes is added to `changes`.
-    pub fn begin_write<'a>(&'a mut self, changes: &'a mut EntryChanges, context: CallContext) -> WriteView<'a> {
-        WriteView { keyspace: self, changes, changed: false, context, operation: "" }
+    pub fn begin_write<'a>(
+        &'a mut self,
+        changes: &'a mut AppliedKeyChanges,
+        context: CommandLimitsAndSeed,
+    ) -> KeyspaceWriteView<'a> {
+        KeyspaceWriteView { keyspace: self, changes, changed: false, context, operation: "" }
     }
 
     /// Returns what a read sees at `now`, the leader's time, which may be ahead of the log's.
-    pub(crate) fn read_view(&self, now: LogTime, context: CallContext) -> ReadView<'_> {
-        ReadView {
+    pub(crate) fn read_view(&self, now: LogTime, context: CommandLimitsAndSeed) -> KeyspaceReadView<'_> {
+        KeyspaceReadView {
             keyspace: self,
             now: now.max(self.now),
             passed_deadline: Cell::new(None),
@@ -325,13 +329,14 @@ impl Keyspace {
     }
 
     /// Stores it, and returns what was stored under its key before.
-    pub(crate) fn store(&mut self, stored: StoredKey) -> Option<StoredKey> {
+    pub(crate) fn store(&mut self, stored: StoredKeyValue) -> Option<StoredKeyValue> {
         let bytes = accounted_bytes(&stored);
         self.bytes += bytes;
         self.namespaces.update_usage(stored.key(), |usage| usage + KeyTotals::for_key(&stored));
         self.collections += usize::from(stored.as_collection().is_some());
         let due = stored.deadline().is_some().then(|| stored.deadline_entry());
-        let field_due = stored.first_field_deadline().map(|end| StoredKey::field_deadline_entry(stored.key(), end));
+        let field_due =
+            stored.first_field_deadline().map(|end| StoredKeyValue::field_deadline_entry(stored.key(), end));
         self.expiring_bytes += if due.is_some() { bytes } else { 0 };
         let replaced = self.stored.insert(stored);
         if let Some(replaced) = &replaced {
@@ -348,7 +353,7 @@ impl Keyspace {
     }
 
     /// Removes whatever is stored under `key`, and returns it.
-    fn remove(&mut self, key: &[u8]) -> Option<StoredKey> {
+    fn remove(&mut self, key: &[u8]) -> Option<StoredKeyValue> {
         let removed = self.stored.remove(key)?;
         self.unindex(&removed);
         if ReleaseVersion::V0_3 <= self.release {
@@ -364,7 +369,7 @@ impl Keyspace {
         revision: Revision,
         update: impl FnOnce(&mut T) -> Result<R, Failure>,
     ) -> Result<(R, UpdateOutcome), Failure> {
-        let Some(StoredKey::Collection(collected)) = self.stored.get_mut(key.as_bytes()) else {
+        let Some(StoredKeyValue::Collection(collected)) = self.stored.get_mut(key.as_bytes()) else {
             return Err(WRONG_TYPE);
         };
         let StoredCollection { collection, revision: last, deadline, .. } = Arc::make_mut(collected);
@@ -385,7 +390,7 @@ impl Keyspace {
         self.stored.update_usage(key.as_bytes(), before, after);
         self.namespaces.update_usage(key.as_bytes(), |usage| usage + after - before);
         if end != end_before {
-            let due = |end| StoredKey::field_deadline_entry(key.as_bytes(), end);
+            let due = |end| StoredKeyValue::field_deadline_entry(key.as_bytes(), end);
             if let Some(before) = end_before.map(due) {
                 self.field_deadlines.remove(&DeadlineOrder::sort_key(&before));
             }
@@ -397,7 +402,7 @@ impl Keyspace {
     }
 
     /// Drops a removed value from the index and the totals.
-    fn unindex(&mut self, gone: &StoredKey) {
+    fn unindex(&mut self, gone: &StoredKeyValue) {
         let bytes = accounted_bytes(gone);
         self.bytes -= bytes;
         self.namespaces.update_usage(gone.key(), |usage| usage - KeyTotals::for_key(gone));
@@ -408,7 +413,7 @@ impl Keyspace {
             assert!(indexed.is_some(), "a deadline was not in the index");
         }
         if let Some(end) = gone.first_field_deadline() {
-            let due = StoredKey::field_deadline_entry(gone.key(), end);
+            let due = StoredKeyValue::field_deadline_entry(gone.key(), end);
             let indexed = self.field_deadlines.remove(&DeadlineOrder::sort_key(&due));
             assert!(indexed.is_some(), "the end of a field was not in the index");
         }
@@ -419,10 +424,10 @@ impl Keyspace {
     }
 }
 
-pub fn accounted_bytes(stored: &StoredKey) -> u64 {
+pub fn accounted_bytes(stored: &StoredKeyValue) -> u64 {
     let value_bytes = match stored {
-        StoredKey::String(plain) => plain.value_bytes().len() as u64,
-        StoredKey::Collection(collected) => collected.collection.accounted_bytes(),
+        StoredKeyValue::String(plain) => plain.value_bytes().len() as u64,
+        StoredKeyValue::Collection(collected) => collected.collection.accounted_bytes(),
     };
     stored.key().len() as u64 + value_bytes + KEY_OVERHEAD_BYTES
 }
@@ -436,15 +441,15 @@ enum UpdateOutcome {
 
 /// A mutation in progress: all its changes share one revision. If it changes nothing, it leaves no trace.
 #[derive(Debug)]
-pub struct WriteView<'a> {
+pub struct KeyspaceWriteView<'a> {
     keyspace: &'a mut Keyspace,
-    changes: &'a mut EntryChanges,
+    changes: &'a mut AppliedKeyChanges,
     changed: bool,
-    context: CallContext,
+    context: CommandLimitsAndSeed,
     operation: &'static str,
 }
 
-impl WriteView<'_> {
+impl KeyspaceWriteView<'_> {
     /// Makes it part of a mutation that began when the shard had the revision `before`.
     pub(crate) fn continuing_mutation(self, before: Revision) -> Self {
         Self { changed: before < self.keyspace.applied, ..self }
@@ -469,22 +474,22 @@ impl WriteView<'_> {
     }
 
     /// Returns what a read would see now.
-    pub(crate) fn read_view(&self) -> ReadView<'_> {
+    pub(crate) fn read_view(&self) -> KeyspaceReadView<'_> {
         self.keyspace.read_view(self.now(), self.context)
     }
 
-    pub(crate) fn get(&self, key: &Key) -> Option<&StoredKey> {
+    pub(crate) fn get(&self, key: &Key) -> Option<&StoredKeyValue> {
         self.keyspace.get(key)
     }
 
     pub(crate) fn leased_until(&self, key: &Key) -> Option<LogTime> {
-        self.keyspace.lease(key).and_then(StoredKey::deadline)
+        self.keyspace.lease(key).and_then(StoredKeyValue::deadline)
     }
 
     /// Grants a lease on a missing key, and returns its revision.
     pub(crate) fn grant_lease(&mut self, key: &Key, deadline: LogTime) -> Revision {
         let revision = self.mark_changed(key);
-        self.store_and_record(key, StoredKey::new_lease(key, revision, deadline));
+        self.store_and_record(key, StoredKeyValue::new_lease(key, revision, deadline));
         revision
     }
 
@@ -511,8 +516,8 @@ impl WriteView<'_> {
         SeededRng::new(self.context.seed)
     }
 
-    pub(crate) fn visit_budget(&self) -> VisitBudget<'static> {
-        VisitBudget { left: self.context.visits_max, taken: None }
+    pub(crate) fn visit_budget(&self) -> ItemVisitBudget<'static> {
+        ItemVisitBudget { left: self.context.visits_max, taken: None }
     }
 
     pub(crate) fn reply_budget(&self) -> ReplyBudget {
@@ -539,7 +544,7 @@ impl WriteView<'_> {
     pub fn put(&mut self, key: &Key, value: &Value, deadline: Option<LogTime>) -> bool {
         let deadline = self.deadline_or_default(key, deadline);
         let revision = self.mark_changed(key);
-        self.store_and_record(key, StoredKey::new(key, value, revision, deadline))
+        self.store_and_record(key, StoredKeyValue::new(key, value, revision, deadline))
     }
 
     /// Stores a value of any type. An empty collection leaves no key.
@@ -550,7 +555,7 @@ impl WriteView<'_> {
             KeyContent::Collection(collection) => {
                 let deadline = self.deadline_or_default(key, deadline);
                 let revision = self.mark_changed(key);
-                self.store_and_record(key, StoredKey::from_collection(key, collection, revision, deadline));
+                self.store_and_record(key, StoredKeyValue::from_collection(key, collection, revision, deadline));
             }
         }
     }
@@ -602,7 +607,7 @@ impl WriteView<'_> {
         existed
     }
 
-    fn store_and_record(&mut self, key: &Key, stored: StoredKey) -> bool {
+    fn store_and_record(&mut self, key: &Key, stored: StoredKeyValue) -> bool {
         let (is_lease, deadline) = (stored.is_lease(), stored.deadline());
         let replaced = self.keyspace.store(stored);
         let existed = replaced.as_ref().is_some_and(|it| it.exists_at(self.now()));
@@ -611,7 +616,7 @@ impl WriteView<'_> {
             self.changes.record_removal(expired, KeyEffect::Expired, self.keyspace.applied);
         }
         if !is_lease {
-            let before = replaced.as_ref().filter(|_| existed).and_then(StoredKey::deadline);
+            let before = replaced.as_ref().filter(|_| existed).and_then(StoredKeyValue::deadline);
             let new_deadline = deadline.is_some() && deadline != before;
             self.record_event(key, KeyEffect::Put { created: !existed, new_deadline });
         }
@@ -637,25 +642,25 @@ impl WriteView<'_> {
     }
 }
 
-fn check_type<T: StoredType>(stored: Option<&StoredKey>) -> Result<Option<&T>, Failure> {
+fn check_type<T: StoredType>(stored: Option<&StoredKeyValue>) -> Result<Option<&T>, Failure> {
     stored.map(|stored| T::from_stored(stored).ok_or(WRONG_TYPE)).transpose()
 }
 
 #[derive(Debug)]
-pub struct ReadView<'a> {
+pub struct KeyspaceReadView<'a> {
     keyspace: &'a Keyspace,
     now: LogTime,
     passed_deadline: Cell<Option<LogTime>>,
     visited: Cell<usize>,
-    context: CallContext,
+    context: CommandLimitsAndSeed,
 }
 
-impl ReadView<'_> {
+impl KeyspaceReadView<'_> {
     pub(crate) fn now(&self) -> LogTime {
         self.now
     }
 
-    pub(crate) fn get(&self, key: &Key) -> Option<&StoredKey> {
+    pub(crate) fn get(&self, key: &Key) -> Option<&StoredKeyValue> {
         let stored = self.keyspace.get(key)?;
         if let Some(end) = stored.effective_deadline() {
             self.is_live(end);
@@ -664,7 +669,7 @@ impl ReadView<'_> {
     }
 
     /// Whether something with this deadline still exists. If only the leader's time has passed it, the result is
-    /// invalid: see [`ReadView::passed_deadline`].
+    /// invalid: see [`KeyspaceReadView::passed_deadline`].
     pub(crate) fn is_live(&self, end: LogTime) -> bool {
         let is_there = self.keyspace.now < end;
         if is_there && end <= self.now {
@@ -686,8 +691,8 @@ impl ReadView<'_> {
         SeededRng::new(self.context.seed)
     }
 
-    pub(crate) fn visit_budget(&self) -> VisitBudget<'_> {
-        VisitBudget { left: self.context.visits_max, taken: Some(&self.visited) }
+    pub(crate) fn visit_budget(&self) -> ItemVisitBudget<'_> {
+        ItemVisitBudget { left: self.context.visits_max, taken: Some(&self.visited) }
     }
 
     pub(crate) fn visited_count(&self) -> usize {
@@ -699,7 +704,7 @@ impl ReadView<'_> {
     }
 
     /// Returns an existing key chosen by `number`. `None`: there is none, or none in the scanned range.
-    pub(crate) fn random_key(&self, number: u64) -> Option<&StoredKey> {
+    pub(crate) fn random_key(&self, number: u64) -> Option<&StoredKeyValue> {
         self.keyspace.stored.pick_random(number).filter(|stored| stored.exists_at(self.now))
     }
 

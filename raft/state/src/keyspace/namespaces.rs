@@ -13,11 +13,11 @@ use std::sync::Arc;
 
 use steadfast_codec::types::{Key, LogTime};
 
-use super::access_stats::{AccessStats, key_hash};
-use super::{EntryChanges, Keyspace, WriteView};
+use super::access_stats::{EvictionAccessStats, key_hash};
+use super::{AppliedKeyChanges, Keyspace, KeyspaceWriteView};
 use crate::entry::eviction::{EvictionOrder, EvictionPolicy, EvictionScope};
 use crate::entry::namespace::{NamespaceConfig, NamespaceTable};
-use crate::keyspace::stored::StoredKey;
+use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::usage::KeyTotals;
 use crate::values::collection::KeyContent;
 
@@ -29,16 +29,16 @@ pub struct ShardNamespaces {
     pub(super) settings: Arc<NamespaceTable>,
     segments: Vec<KeyTotals>,
     /// One for each namespace.
-    activity: Vec<NamespaceActivity>,
+    activity: Vec<NamespaceEvictionState>,
 }
 
 /// The state of a namespace that does not follow from its keys, and so is in snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NamespaceActivity {
+pub struct NamespaceEvictionState {
     /// How many of its keys were evicted since it was created.
     pub evicted: u64,
     /// How its keys are used, by its own policy.
-    pub access_stats: AccessStats,
+    pub access_stats: EvictionAccessStats,
 }
 
 /// The keys of one segment that may be evicted.
@@ -64,7 +64,7 @@ impl ShardNamespaces {
         self.segments[2 * index + 1]
     }
 
-    pub fn activity(&self) -> &[NamespaceActivity] {
+    pub fn activity(&self) -> &[NamespaceEvictionState] {
         &self.activity
     }
 
@@ -117,12 +117,12 @@ impl ShardNamespaces {
         self.settings.list()[index].quota_policy().order() == Some(EvictionOrder::S3Fifo)
     }
 
-    pub(super) fn access_stats_mut(&mut self, index: usize) -> &mut AccessStats {
+    pub(super) fn access_stats_mut(&mut self, index: usize) -> &mut EvictionAccessStats {
         &mut self.activity[index].access_stats
     }
 
     /// Counts the reads that an entry reports, and its writes.
-    pub(super) fn record_accesses(&mut self, reads: &[(u8, u32)], changes: &EntryChanges) {
+    pub(super) fn record_accesses(&mut self, reads: &[(u8, u32)], changes: &AppliedKeyChanges) {
         if self.is_empty() {
             return;
         }
@@ -202,13 +202,13 @@ impl Keyspace {
     }
 
     /// Restores the activity of each namespace from a snapshot.
-    pub(crate) fn set_activity(&mut self, activity: Vec<NamespaceActivity>) {
+    pub(crate) fn set_activity(&mut self, activity: Vec<NamespaceEvictionState>) {
         assert_eq!(activity.len(), self.namespaces.activity.len(), "one for each namespace");
         self.namespaces.activity = activity;
     }
 }
 
-impl WriteView<'_> {
+impl KeyspaceWriteView<'_> {
     /// Returns the default deadline of `key`'s namespace, for values that are set without one.
     pub(crate) fn default_deadline(&self, key: &Key) -> Option<LogTime> {
         self.keyspace.namespaces.for_key(key.as_bytes())?.default_ttl.map(|ttl| self.deadline_after(ttl))
@@ -222,11 +222,11 @@ impl WriteView<'_> {
 
     /// Removes the deadline of a key, even if its namespace has a default.
     pub(crate) fn persist(&mut self, key: &Key) {
-        let Some(content) = self.get(key).map(StoredKey::content) else { return };
+        let Some(content) = self.get(key).map(StoredKeyValue::content) else { return };
         let revision = self.mark_changed(key);
         let stored = match content {
-            KeyContent::Value(value) => StoredKey::new(key, &value, revision, None),
-            KeyContent::Collection(collection) => StoredKey::from_collection(key, collection, revision, None),
+            KeyContent::Value(value) => StoredKeyValue::new(key, &value, revision, None),
+            KeyContent::Collection(collection) => StoredKeyValue::from_collection(key, collection, revision, None),
         };
         self.store_and_record(key, stored);
     }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::removals::RemovedKeyTable;
-use super::{Keyspace, WriteView};
+use super::{Keyspace, KeyspaceWriteView};
 use crate::entry::eviction::EvictionScope;
-use crate::keyspace::stored::StoredKey;
+use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::tree::KeyTree;
 
 impl Keyspace {
@@ -19,7 +19,7 @@ impl Keyspace {
         self.bytes -= removed.bytes;
         self.expiring_bytes -= expiring.bytes;
         self.collections -= removed.collections;
-        let stays = |due: &StoredKey| !due.key().starts_with(prefix);
+        let stays = |due: &StoredKeyValue| !due.key().starts_with(prefix);
         if expiring.keys == self.deadlines.len() {
             self.deadlines = KeyTree::default();
         } else if 0 < expiring.keys {
@@ -35,7 +35,7 @@ impl Keyspace {
     }
 }
 
-impl WriteView<'_> {
+impl KeyspaceWriteView<'_> {
     /// Removes all keys with `prefix` without visiting them, and so without events. Returns their number, which
     /// includes leases and keys that have just expired.
     pub(crate) fn remove_prefix(&mut self, prefix: &[u8]) -> usize {

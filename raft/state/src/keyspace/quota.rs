@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 
 use super::undo::Savepoint;
-use super::{EntryChanges, Keyspace};
+use super::{AppliedKeyChanges, Keyspace};
 use crate::entry::namespace::{NamespaceLimit, NamespaceViolation};
-use crate::keyspace::stored::StoredKey;
+use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::usage::KeyTotals;
 
 #[derive(Default)]
@@ -23,7 +23,7 @@ impl Keyspace {
     pub(crate) fn savepoint_for_limits<'a>(
         &self,
         keys: impl FnOnce() -> Vec<&'a [u8]>,
-        changes: &EntryChanges,
+        changes: &AppliedKeyChanges,
     ) -> Option<Savepoint> {
         if self.namespaces.is_empty() {
             return None;
@@ -42,7 +42,7 @@ impl Keyspace {
     pub(crate) fn enforce_limits(
         &mut self,
         checkpoint: Option<Savepoint>,
-        changes: &mut EntryChanges,
+        changes: &mut AppliedKeyChanges,
     ) -> Result<(), NamespaceViolation> {
         let Some(checkpoint) = checkpoint else { return Ok(()) };
         let Some(violation) = self.find_violation(&checkpoint) else { return Ok(()) };
@@ -62,7 +62,7 @@ impl Keyspace {
             let Ok(index) = settings.find_by_key(key) else { continue };
             let [before, after] =
                 [before.as_ref(), self.stored.get(key)].map(|stored| stored.filter(|it| it.exists_at(self.now)));
-            if before.map(StoredKey::revision) == after.map(StoredKey::revision) {
+            if before.map(StoredKeyValue::revision) == after.map(StoredKeyValue::revision) {
                 continue;
             }
             if let Some(bytes_max) = settings.list()[index].value_bytes_max
@@ -86,10 +86,10 @@ impl Keyspace {
     }
 }
 
-fn value_bytes(stored: Option<&StoredKey>) -> u64 {
+fn value_bytes(stored: Option<&StoredKeyValue>) -> u64 {
     match stored {
         None => 0,
-        Some(StoredKey::String(plain)) => plain.value_bytes().len() as u64,
-        Some(StoredKey::Collection(collected)) => collected.collection().accounted_bytes(),
+        Some(StoredKeyValue::String(plain)) => plain.value_bytes().len() as u64,
+        Some(StoredKeyValue::Collection(collected)) => collected.collection().accounted_bytes(),
     }
 }

@@ -13,7 +13,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use steadfast_codec::types::Revision;
-use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, FieldFormat, ListFormat};
+use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LengthPrefixedListCodec};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Pages are allocated on first use, and copied one by one while a view shares them.
@@ -21,18 +21,18 @@ const PAGES: usize = 32;
 const PAGE_BUCKETS: usize = 32;
 const BUCKET_KEYS: usize = 8;
 
-type RemovalPage = [RemovalBucket; PAGE_BUCKETS];
+type RemovedKeyTablePage = [RemovedKeyBucket; PAGE_BUCKETS];
 
 /// The last revisions of removed keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RemovedKeyTable {
     /// Any key may have had this revision.
     floor: Revision,
-    pages: Arc<[Option<Arc<RemovalPage>>; PAGES]>,
+    pages: Arc<[Option<Arc<RemovedKeyTablePage>>; PAGES]>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct RemovalBucket {
+struct RemovedKeyBucket {
     /// Fingerprints of keys with their revisions, highest first. Unused slots have revision 0.
     keys: [(u32, Revision); BUCKET_KEYS],
     /// The highest revision of all other keys.
@@ -68,14 +68,14 @@ impl RemovedKeyTable {
     pub(super) fn last_revision(&self, key: &[u8]) -> Revision {
         let (index, fingerprint) = bucket_and_fingerprint(key);
         let Some(page) = &self.pages[index / PAGE_BUCKETS] else { return self.floor };
-        let RemovalBucket { keys, others } = page[index % PAGE_BUCKETS];
+        let RemovedKeyBucket { keys, others } = page[index % PAGE_BUCKETS];
         let own = keys.iter().find(|(known, _)| *known == fingerprint);
         self.floor.max(others).max(own.map(|(_, revision)| *revision).unwrap_or_default())
     }
 
-    fn bucket_mut(&mut self, index: usize) -> &mut RemovalBucket {
+    fn bucket_mut(&mut self, index: usize) -> &mut RemovedKeyBucket {
         let page = &mut Arc::make_mut(&mut self.pages)[index / PAGE_BUCKETS];
-        let page = page.get_or_insert_with(|| Arc::new([RemovalBucket::default(); PAGE_BUCKETS]));
+        let page = page.get_or_insert_with(|| Arc::new([RemovedKeyBucket::default(); PAGE_BUCKETS]));
         &mut Arc::make_mut(page)[index % PAGE_BUCKETS]
     }
 }
@@ -85,17 +85,17 @@ fn bucket_and_fingerprint(key: &[u8]) -> (usize, u32) {
     (usize::from(u16::from_le_bytes([a, b])) % (PAGES * PAGE_BUCKETS), u32::from_le_bytes(fingerprint))
 }
 
-impl Encode for RemovalBucket {
+impl Encode for RemovedKeyBucket {
     fn put(&self, out: &mut impl ByteSink) {
         let used = self.keys.iter().filter(|(_, revision)| *revision != Revision(0));
         (self.others, used.copied().collect::<Vec<_>>()).put(out);
     }
 }
 
-impl Decode for RemovalBucket {
+impl Decode for RemovedKeyBucket {
     fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         let mut bucket = Self { others: input.read()?, ..Self::default() };
-        let used: Vec<_> = ListFormat::U16(BUCKET_KEYS, "number of removed keys").get(input)?;
+        let used: Vec<_> = LengthPrefixedListCodec::U16(BUCKET_KEYS, "number of removed keys").get(input)?;
         bucket.keys[..used.len()].copy_from_slice(&used);
         Ok(bucket)
     }
@@ -106,14 +106,14 @@ impl Encode for RemovedKeyTable {
     fn put(&self, out: &mut impl ByteSink) {
         let pages = self.pages.iter().zip((0_u16..).step_by(PAGE_BUCKETS));
         let buckets = pages.flat_map(|(page, first)| (first..).zip(page.iter().flat_map(|it| **it)));
-        let used: Vec<_> = buckets.filter(|(_, bucket)| *bucket != RemovalBucket::default()).collect();
+        let used: Vec<_> = buckets.filter(|(_, bucket)| *bucket != RemovedKeyBucket::default()).collect();
         (self.floor, used).put(out);
     }
 }
 
 impl Decode for RemovedKeyTable {
     fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
-        let (floor, used): (Revision, Vec<(u16, RemovalBucket)>) = input.read()?;
+        let (floor, used): (Revision, Vec<(u16, RemovedKeyBucket)>) = input.read()?;
         let mut removals = Self::with_floor(floor);
         for (index, bucket) in used {
             if PAGES * PAGE_BUCKETS <= usize::from(index) {
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn removals_have_no_false_negatives_and_few_false_positives() {
+    fn removed_key_table_has_no_false_negatives_and_few_false_positives() {
         let mut removals = RemovedKeyTable::default();
         let key = |number: u64| number.to_be_bytes();
         // Not in the order of their revisions, as when keys expire.

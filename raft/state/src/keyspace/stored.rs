@@ -16,13 +16,13 @@ use crate::values::zset::SortedSet;
 
 /// A key with all that is stored under it. Clones share the allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum StoredKey {
+pub enum StoredKeyValue {
     String(StoredString),
     Collection(Arc<StoredCollection>),
 }
 
 // The tree of keys has one of these for each.
-const _: () = assert!(size_of::<StoredKey>() == 16);
+const _: () = assert!(size_of::<StoredKeyValue>() == 16);
 
 /// A key with plain bytes.
 ///
@@ -51,7 +51,7 @@ impl StoredCollection {
 }
 
 pub(crate) trait StoredType {
-    fn from_stored(stored: &StoredKey) -> Option<&Self>;
+    fn from_stored(stored: &StoredKeyValue) -> Option<&Self>;
 }
 
 pub(crate) trait CollectionType: StoredType + Default + Into<Collection> {
@@ -59,10 +59,10 @@ pub(crate) trait CollectionType: StoredType + Default + Into<Collection> {
 }
 
 impl StoredType for StoredString {
-    fn from_stored(stored: &StoredKey) -> Option<&Self> {
+    fn from_stored(stored: &StoredKeyValue) -> Option<&Self> {
         match stored {
-            StoredKey::String(plain) => Some(plain),
-            StoredKey::Collection(_) => None,
+            StoredKeyValue::String(plain) => Some(plain),
+            StoredKeyValue::Collection(_) => None,
         }
     }
 }
@@ -70,7 +70,7 @@ impl StoredType for StoredString {
 macro_rules! collections {
     ($($name:ident)*) => {$(
         impl StoredType for $name {
-            fn from_stored(stored: &StoredKey) -> Option<&Self> {
+            fn from_stored(stored: &StoredKeyValue) -> Option<&Self> {
                 let collection = stored.as_collection()?;
                 if let Collection::$name(it) = collection { Some(it) } else { None }
             }
@@ -92,7 +92,7 @@ macro_rules! collections {
 
 collections! { Hash List Set SortedSet Stream Bloom }
 
-impl StoredKey {
+impl StoredKeyValue {
     /// Copies a key and plain bytes into one allocation.
     pub(crate) fn new(key: &Key, value: &Value, revision: Revision, deadline: Option<LogTime>) -> Self {
         Self::String(StoredString::new(key.as_bytes(), value.as_bytes(), revision, deadline))

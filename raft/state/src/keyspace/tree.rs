@@ -34,7 +34,7 @@ use std::{fmt, slice};
 use steadfast_codec::types::LogTime;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::stored::StoredKey;
+use super::stored::StoredKeyValue;
 use super::usage::KeyTotals;
 use crate::entry::eviction::EvictionScope;
 
@@ -44,8 +44,8 @@ const CAPACITY_STEP: usize = 8;
 
 /// An ordering of stored items by a sort key that is compared as bytes.
 pub(crate) trait TreeOrder {
-    fn sort_key(stored: &StoredKey) -> Cow<'_, [u8]>;
-    fn compare(stored: &StoredKey, place: &[u8]) -> Ordering;
+    fn sort_key(stored: &StoredKeyValue) -> Cow<'_, [u8]>;
+    fn compare(stored: &StoredKeyValue, place: &[u8]) -> Ordering;
 }
 
 #[derive(Clone, Debug, Default)]
@@ -56,28 +56,28 @@ pub(crate) struct KeyOrder;
 pub(crate) struct DeadlineOrder;
 
 impl TreeOrder for KeyOrder {
-    fn sort_key(stored: &StoredKey) -> Cow<'_, [u8]> {
+    fn sort_key(stored: &StoredKeyValue) -> Cow<'_, [u8]> {
         stored.key().into()
     }
 
-    fn compare(stored: &StoredKey, place: &[u8]) -> Ordering {
+    fn compare(stored: &StoredKeyValue, place: &[u8]) -> Ordering {
         stored.key().cmp(place)
     }
 }
 
 impl DeadlineOrder {
-    fn deadline_bytes(stored: &StoredKey) -> [u8; 8] {
+    fn deadline_bytes(stored: &StoredKeyValue) -> [u8; 8] {
         let LogTime(deadline) = stored.deadline().expect("without one it has no place here");
         deadline.to_be_bytes()
     }
 }
 
 impl TreeOrder for DeadlineOrder {
-    fn sort_key(stored: &StoredKey) -> Cow<'_, [u8]> {
+    fn sort_key(stored: &StoredKeyValue) -> Cow<'_, [u8]> {
         [&Self::deadline_bytes(stored), stored.key()].concat().into()
     }
 
-    fn compare(stored: &StoredKey, place: &[u8]) -> Ordering {
+    fn compare(stored: &StoredKeyValue, place: &[u8]) -> Ordering {
         let (deadline, key) = place.split_at(8);
         Self::deadline_bytes(stored)[..].cmp(deadline).then_with(|| stored.key().cmp(key))
     }
@@ -102,7 +102,7 @@ pub(crate) enum KeyTreeNode {
 #[derive(Clone)]
 pub(crate) struct KeyTreeLeaf {
     hashes: [u16; FANOUT],
-    pub(crate) items: Vec<StoredKey>,
+    pub(crate) items: Vec<StoredKeyValue>,
 }
 
 #[derive(Clone)]
@@ -132,7 +132,7 @@ impl<O: TreeOrder> KeyTree<O> {
         self.len
     }
 
-    pub(crate) fn get(&self, place: &[u8]) -> Option<&StoredKey> {
+    pub(crate) fn get(&self, place: &[u8]) -> Option<&StoredKeyValue> {
         let mut node = &self.root;
         loop {
             match &**node {
@@ -143,7 +143,7 @@ impl<O: TreeOrder> KeyTree<O> {
     }
 
     /// Returns an item, to be changed in all but its sort key. If its size changes, call [`KeyTree::update_usage`].
-    pub(crate) fn get_mut(&mut self, place: &[u8]) -> Option<&mut StoredKey> {
+    pub(crate) fn get_mut(&mut self, place: &[u8]) -> Option<&mut StoredKeyValue> {
         let mut node = &mut self.root;
         loop {
             match Arc::make_mut(node) {
@@ -187,7 +187,7 @@ impl<O: TreeOrder> KeyTree<O> {
         }
     }
 
-    pub(crate) fn first(&self) -> Option<&StoredKey> {
+    pub(crate) fn first(&self) -> Option<&StoredKeyValue> {
         let mut node = &self.root;
         loop {
             match &**node {
@@ -197,7 +197,7 @@ impl<O: TreeOrder> KeyTree<O> {
         }
     }
 
-    pub(crate) fn last(&self) -> Option<&StoredKey> {
+    pub(crate) fn last(&self) -> Option<&StoredKeyValue> {
         let mut node = &self.root;
         loop {
             match &**node {
@@ -208,7 +208,7 @@ impl<O: TreeOrder> KeyTree<O> {
     }
 
     /// Returns an item chosen by `number`, roughly uniformly.
-    pub(crate) fn pick_random(&self, mut number: u64) -> Option<&StoredKey> {
+    pub(crate) fn pick_random(&self, mut number: u64) -> Option<&StoredKeyValue> {
         let mut draw = |len: usize| {
             let at = number % len as u64;
             number /= len as u64;
@@ -279,7 +279,7 @@ impl<O: TreeOrder> KeyTree<O> {
     }
 
     /// Returns the item that it replaces.
-    pub(crate) fn insert(&mut self, stored: StoredKey) -> Option<StoredKey> {
+    pub(crate) fn insert(&mut self, stored: StoredKeyValue) -> Option<StoredKeyValue> {
         // The place borrows from a clone, which is cheaper than a copy of the key.
         let (root, clone) = (Arc::make_mut(&mut self.root), stored.clone());
         let (replaced, upper) = root.insert::<O>(&O::sort_key(&clone), stored);
@@ -291,7 +291,7 @@ impl<O: TreeOrder> KeyTree<O> {
         replaced
     }
 
-    pub(crate) fn remove(&mut self, place: &[u8]) -> Option<StoredKey> {
+    pub(crate) fn remove(&mut self, place: &[u8]) -> Option<StoredKeyValue> {
         self.get(place)?;
         let removed = Arc::make_mut(&mut self.root).remove::<O>(place);
         self.len -= 1;
@@ -306,7 +306,7 @@ impl<O: TreeOrder> KeyTree<O> {
         self.collapse_root();
     }
 
-    pub(crate) fn retain(&mut self, stays: &impl Fn(&StoredKey) -> bool) {
+    pub(crate) fn retain(&mut self, stays: &impl Fn(&StoredKeyValue) -> bool) {
         Arc::make_mut(&mut self.root).retain(stays);
         self.len = self.root.usage().keys;
         self.collapse_root();
@@ -341,7 +341,11 @@ impl KeyTreeNode {
 
     /// Inserts into this subtree. Returns what was replaced, and the upper part of the node if it
     /// had to be split.
-    fn insert<O: TreeOrder>(&mut self, place: &[u8], item: StoredKey) -> (Option<StoredKey>, Option<KeyTreeChild>) {
+    fn insert<O: TreeOrder>(
+        &mut self,
+        place: &[u8],
+        item: StoredKeyValue,
+    ) -> (Option<StoredKeyValue>, Option<KeyTreeChild>) {
         match self {
             Self::Leaf(leaf) => {
                 if let Some(at) = leaf.index_of::<O>(place) {
@@ -371,7 +375,7 @@ impl KeyTreeNode {
     }
 
     /// Removes from this subtree, which contains `place`.
-    fn remove<O: TreeOrder>(&mut self, place: &[u8]) -> StoredKey {
+    fn remove<O: TreeOrder>(&mut self, place: &[u8]) -> StoredKeyValue {
         match self {
             Self::Leaf(leaf) => leaf.remove(leaf.index_of::<O>(place).expect("the caller has seen it")),
             Self::Branch(children) => {
@@ -401,7 +405,7 @@ impl KeyTreeNode {
         }
     }
 
-    fn retain(&mut self, stays: &impl Fn(&StoredKey) -> bool) {
+    fn retain(&mut self, stays: &impl Fn(&StoredKeyValue) -> bool) {
         match self {
             Self::Leaf(leaf) => leaf.retain(|_, item| stays(item)),
             Self::Branch(children) => {
@@ -440,7 +444,7 @@ impl KeyTreeChild {
 }
 
 impl KeyTreeLeaf {
-    fn new(hashes: &[u16], items: Vec<StoredKey>) -> Self {
+    fn new(hashes: &[u16], items: Vec<StoredKeyValue>) -> Self {
         let mut leaf = Self { hashes: [0; FANOUT], items };
         leaf.hashes[..hashes.len()].copy_from_slice(hashes);
         leaf
@@ -457,7 +461,7 @@ impl KeyTreeLeaf {
     }
 
     /// Inserts an item. A full leaf is split, and its upper part is returned.
-    fn insert(&mut self, at: usize, hash: u16, item: StoredKey) -> Option<Self> {
+    fn insert(&mut self, at: usize, hash: u16, item: StoredKeyValue) -> Option<Self> {
         let (len, mut hashes) = (self.items.len(), [hash; FANOUT + 1]);
         hashes[..at].copy_from_slice(&self.hashes[..at]);
         hashes[at + 1..=len].copy_from_slice(&self.hashes[at..len]);
@@ -467,14 +471,14 @@ impl KeyTreeLeaf {
         upper.map(|items| Self::new(moved, items))
     }
 
-    fn remove(&mut self, at: usize) -> StoredKey {
+    fn remove(&mut self, at: usize) -> StoredKeyValue {
         self.hashes.copy_within(at + 1.., at);
         let removed = self.items.remove(at);
         shrink_capacity(&mut self.items);
         removed
     }
 
-    fn retain(&mut self, stays: impl Fn(usize, &StoredKey) -> bool) {
+    fn retain(&mut self, stays: impl Fn(usize, &StoredKeyValue) -> bool) {
         let (mut at, mut kept) = (0, 0);
         self.items.retain(|item| {
             let stays = stays(at, item);
@@ -597,7 +601,7 @@ fn merge_if_small(children: &mut Vec<KeyTreeChild>, at: usize) {
 pub struct KeyTreeIter<'a> {
     /// What is left of the branches above the leaf.
     path: Vec<slice::Iter<'a, KeyTreeChild>>,
-    leaf: slice::Iter<'a, StoredKey>,
+    leaf: slice::Iter<'a, StoredKeyValue>,
 }
 
 impl<'a> KeyTreeIter<'a> {
@@ -610,9 +614,9 @@ impl<'a> KeyTreeIter<'a> {
 }
 
 impl<'a> Iterator for KeyTreeIter<'a> {
-    type Item = &'a StoredKey;
+    type Item = &'a StoredKeyValue;
 
-    fn next(&mut self) -> Option<&'a StoredKey> {
+    fn next(&mut self) -> Option<&'a StoredKeyValue> {
         loop {
             if let Some(item) = self.leaf.next() {
                 return Some(item);

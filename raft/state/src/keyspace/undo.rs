@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use steadfast_codec::types::Revision;
 
 use super::removals::RemovedKeyTable;
-use super::{EntryChanges, Keyspace};
-use crate::keyspace::stored::StoredKey;
+use super::{AppliedKeyChanges, Keyspace};
+use crate::keyspace::stored::StoredKeyValue;
 
 #[derive(Debug)]
 pub struct UndoLog {
-    pub(super) stored: BTreeMap<Box<[u8]>, Option<StoredKey>>,
+    pub(super) stored: BTreeMap<Box<[u8]>, Option<StoredKeyValue>>,
     applied: Revision,
     removals: RemovedKeyTable,
 }
@@ -48,22 +48,22 @@ impl Keyspace {
     }
 
     /// Begins a savepoint in an entry with these changes so far.
-    pub fn savepoint(&self, changes: &EntryChanges) -> Savepoint {
+    pub fn savepoint(&self, changes: &AppliedKeyChanges) -> Savepoint {
         // All fields are named: whatever a write records there must be undone with it. Only a deletion by prefix leaves
         // them incomplete, and that is never undone.
-        let EntryChanges { keys, events, to_free: _, expired: _, evicted: _, is_incomplete: _ } = changes;
+        let AppliedKeyChanges { keys, events, to_free: _, expired: _, evicted: _, is_incomplete: _ } = changes;
         Savepoint { undo: self.begin_undo_log(), changed_keys: keys.len(), events: events.len() }
     }
 
     /// Undoes the writes since a savepoint, and their events.
-    pub fn roll_back_to(&mut self, savepoint: Savepoint, changes: &mut EntryChanges) {
+    pub fn roll_back_to(&mut self, savepoint: Savepoint, changes: &mut AppliedKeyChanges) {
         self.roll_back(savepoint.undo, changes);
         changes.keys.truncate(savepoint.changed_keys);
         changes.events.truncate(savepoint.events);
     }
 
     /// Puts back what `undo` has saved. Large collections that this displaces go to `changes`, to be freed later.
-    pub(crate) fn roll_back(&mut self, undo: UndoLog, changes: &mut EntryChanges) {
+    pub(crate) fn roll_back(&mut self, undo: UndoLog, changes: &mut AppliedKeyChanges) {
         for (key, before) in undo.stored {
             changes.defer_free_if_large(match before {
                 Some(stored) => self.store(stored),

@@ -4,7 +4,7 @@ use std::iter::Sum;
 use std::ops::{Add, Sub};
 
 use super::accounted_bytes;
-use super::stored::StoredKey;
+use super::stored::StoredKeyValue;
 use crate::entry::eviction::EvictionScope;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct KeyTotals {
 }
 
 impl KeyTotals {
-    pub fn for_key(stored: &StoredKey) -> Self {
+    pub fn for_key(stored: &StoredKeyValue) -> Self {
         let collections = stored.as_collection().is_some().into();
         Self { collections, ..Self::for_key_size(accounted_bytes(stored), stored.deadline().is_some()) }
     }
@@ -43,7 +43,7 @@ impl KeyTotals {
     }
 }
 
-impl StoredKey {
+impl StoredKeyValue {
     /// Whether a policy of this scope may evict it.
     pub fn is_in_scope(&self, scope: EvictionScope) -> bool {
         scope == EvictionScope::All || scope == EvictionScope::Expiring && self.deadline().is_some()

@@ -34,17 +34,17 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes, BytesMut};
 use steadfast_codec::limits::CHUNK_BYTES;
 use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision};
-use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, FieldFormat, SLOTS, layout};
+use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, SLOTS, layout};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::ShardStateMachine;
 use super::meta::ClusterMap;
 use crate::entry::eviction::EvictionPolicy;
-use crate::keyspace::access_stats::AccessStats;
-use crate::keyspace::namespaces::NamespaceActivity;
+use crate::keyspace::access_stats::EvictionAccessStats;
+use crate::keyspace::namespaces::NamespaceEvictionState;
 use crate::keyspace::removals::RemovedKeyTable;
 use crate::keyspace::sketch::{FrequencySketch, SketchPage};
-use crate::keyspace::stored::StoredKey;
+use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::{Keyspace, tree};
 use crate::values::collection::{Collection, ValueEncoding, ValueType};
 use crate::values::sequence;
@@ -73,7 +73,7 @@ impl ShardStateMachine {
         let all_uses = [access_stats].into_iter().chain(self.namespaces().activity().iter().map(|it| &it.access_stats));
         let version = if ReleaseVersion::V0_3 <= self.keyspace.release() {
             CONTENT_VERSION
-        } else if all_uses.clone().any(AccessStats::has_s3_fifo_state) {
+        } else if all_uses.clone().any(EvictionAccessStats::has_s3_fifo_state) {
             CONTENT_VERSION_QUEUES
         } else if settings != [0; 3] {
             CONTENT_VERSION_SETTINGS
@@ -91,14 +91,14 @@ impl ShardStateMachine {
         if CONTENT_VERSION_EVICTING <= version {
             put_access_stats(&mut buffer, access_stats, version);
         }
-        for NamespaceActivity { evicted, access_stats } in self.namespaces().activity() {
+        for NamespaceEvictionState { evicted, access_stats } in self.namespaces().activity() {
             evicted.put(&mut buffer);
             put_access_stats(&mut buffer, access_stats, version);
         }
         if CONTENT_VERSION_QUEUES < version {
             (self.keyspace.release(), self.keyspace.removals()).put(&mut buffer);
         }
-        StateChunks {
+        SnapshotChunkEncoder {
             buffer,
             version,
             keys: self.keyspace.iter(),
@@ -115,7 +115,7 @@ impl ShardStateMachine {
     }
 }
 
-struct StateChunks<'a, U> {
+struct SnapshotChunkEncoder<'a, U> {
     /// What the next chunk begins with. At most a chunk and one key with its value, or one item.
     buffer: BytesMut,
     version: u8,
@@ -131,14 +131,14 @@ enum AccessStatsPart<'a> {
     Queued(&'a [u8]),
 }
 
-fn access_stats_parts(uses: &AccessStats) -> impl Iterator<Item = AccessStatsPart<'_>> {
+fn access_stats_parts(uses: &EvictionAccessStats) -> impl Iterator<Item = AccessStatsPart<'_>> {
     let pages = uses.counts.pages().iter().chain(uses.ghosts.pages());
     pages
         .map(|page| AccessStatsPart::Page(page))
         .chain(uses.small_queue.iter().map(|key| AccessStatsPart::Queued(key.bytes())))
 }
 
-impl<'a, U: Iterator<Item = AccessStatsPart<'a>>> Iterator for StateChunks<'a, U> {
+impl<'a, U: Iterator<Item = AccessStatsPart<'a>>> Iterator for SnapshotChunkEncoder<'a, U> {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
@@ -165,8 +165,8 @@ impl<'a, U: Iterator<Item = AccessStatsPart<'a>>> Iterator for StateChunks<'a, U
                 form.unwrap_or(ValueEncoding::without_field_ttls(ValueType::String)).put(&mut self.buffer);
             }
             match stored {
-                StoredKey::String(plain) => self.buffer.put_bytes32(plain.value_bytes()),
-                StoredKey::Collection(collected) => {
+                StoredKeyValue::String(plain) => self.buffer.put_bytes32(plain.value_bytes()),
+                StoredKeyValue::Collection(collected) => {
                     let collection = collected.collection();
                     let items = collection.entries();
                     (items.len() as u64).put(&mut self.buffer);
@@ -181,7 +181,7 @@ impl<'a, U: Iterator<Item = AccessStatsPart<'a>>> Iterator for StateChunks<'a, U
 
 /// Rebuilds a state from its content stream.
 #[derive(Debug, Default)]
-pub struct StateLoader {
+pub struct SnapshotStateLoader {
     /// The bytes received of the next part. At most a chunk and the header, or a chunk and one key with its value, or
     /// one item.
     buffer: BytesMut,
@@ -192,9 +192,9 @@ pub struct StateLoader {
     /// How many keys are still to come. `None` before the header.
     keys_left: Option<u64>,
     /// The key usage data read so far, and what remains.
-    uses: (AccessStats, AccessStatsRemaining),
+    uses: (EvictionAccessStats, AccessStatsRemaining),
     /// The same for each namespace.
-    activity: Vec<(NamespaceActivity, AccessStatsRemaining)>,
+    activity: Vec<(NamespaceEvictionState, AccessStatsRemaining)>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -209,7 +209,7 @@ impl AccessStatsRemaining {
         *self == Self::default()
     }
 
-    fn decode_next(&mut self, uses: &mut AccessStats, input: &mut &[u8]) -> Result<(), DecodeError> {
+    fn decode_next(&mut self, uses: &mut EvictionAccessStats, input: &mut &[u8]) -> Result<(), DecodeError> {
         let sketches = [(&mut uses.counts, &mut self.count_pages), (&mut uses.ghosts, &mut self.ghost_pages)];
         if let Some((sketch, left)) = sketches.into_iter().find(|(_, left)| 0 < **left) {
             sketch.add_page(input.read()?);
@@ -224,14 +224,14 @@ impl AccessStatsRemaining {
 
 #[derive(Debug)]
 struct PartialCollection {
-    head: ValueHeader,
+    head: SnapshotKeyHeader,
     form: ValueEncoding,
     collection: Collection,
     left: u64,
 }
 
 #[derive(Debug)]
-struct ValueHeader {
+struct SnapshotKeyHeader {
     revision: Revision,
     deadline: Option<LogTime>,
     key: Key,
@@ -254,7 +254,7 @@ pub enum StateLoadError {
     },
 }
 
-impl StateLoader {
+impl SnapshotStateLoader {
     /// Feeds the next bytes of the stream, split anywhere.
     ///
     /// After an error the loader is unusable.
@@ -315,15 +315,15 @@ impl StateLoader {
                 left.decode_next(uses, &mut input)?;
             }
             (None, Some(left)) => {
-                let head = ValueHeader::get(&mut input)?;
+                let head = SnapshotKeyHeader::get(&mut input)?;
                 let is_typed = CONTENT_VERSION_TYPED <= self.version;
                 let string = ValueEncoding::without_field_ttls(ValueType::String);
                 let form = if is_typed { ValueEncoding::get(&mut input)? } else { string };
                 match Collection::new(form.kind) {
                     None => {
                         let value = input.read()?;
-                        let ValueHeader { revision, deadline, key } = head;
-                        self.state.load_key(StoredKey::new(&key, &value, revision, deadline))?;
+                        let SnapshotKeyHeader { revision, deadline, key } = head;
+                        self.state.load_key(StoredKeyValue::new(&key, &value, revision, deadline))?;
                     }
                     Some(collection) => {
                         let left = input.read()?;
@@ -338,8 +338,8 @@ impl StateLoader {
             }
         }
         if let Some(PartialCollection { head, collection, .. }) = self.partial.take_if(|it| it.left == 0) {
-            let ValueHeader { revision, deadline, key } = head;
-            self.state.load_key(StoredKey::from_collection(&key, collection, revision, deadline))?;
+            let SnapshotKeyHeader { revision, deadline, key } = head;
+            self.state.load_key(StoredKeyValue::from_collection(&key, collection, revision, deadline))?;
         }
         let taken = self.buffer.len() - input.len();
         self.buffer.advance(taken);
@@ -348,7 +348,7 @@ impl StateLoader {
 }
 
 impl ShardStateMachine {
-    fn load_key(&mut self, stored: StoredKey) -> Result<(), StateLoadError> {
+    fn load_key(&mut self, stored: StoredKeyValue) -> Result<(), StateLoadError> {
         let (found, applied) = (stored.revision(), self.revision());
         if applied < found {
             return Err(StateLoadError::FutureRevision { found, applied });
@@ -394,7 +394,7 @@ fn get_release_rules(input: &mut &[u8], keyspace: &mut Keyspace) -> Result<(), D
 }
 
 /// Appends the access stats header.
-fn put_access_stats(out: &mut BytesMut, uses: &AccessStats, version: u8) {
+fn put_access_stats(out: &mut BytesMut, uses: &EvictionAccessStats, version: u8) {
     put_sketch(out, &uses.counts);
     if CONTENT_VERSION_SETTINGS < version {
         put_sketch(out, &uses.ghosts);
@@ -408,15 +408,18 @@ fn put_sketch(out: &mut BytesMut, sketch: &FrequencySketch) {
 }
 
 /// Decodes a namespace's header from `input`.
-fn get_activity(input: &mut &[u8], version: u8) -> Result<(NamespaceActivity, AccessStatsRemaining), DecodeError> {
+fn get_activity(input: &mut &[u8], version: u8) -> Result<(NamespaceEvictionState, AccessStatsRemaining), DecodeError> {
     let evicted = input.read()?;
     let (access_stats, left) = get_access_stats(input, version)?;
-    Ok((NamespaceActivity { evicted, access_stats }, left))
+    Ok((NamespaceEvictionState { evicted, access_stats }, left))
 }
 
 /// Decodes the access stats header from `input`.
-fn get_access_stats(input: &mut &[u8], version: u8) -> Result<(AccessStats, AccessStatsRemaining), DecodeError> {
-    let (mut uses, mut left) = (AccessStats::default(), AccessStatsRemaining::default());
+fn get_access_stats(
+    input: &mut &[u8],
+    version: u8,
+) -> Result<(EvictionAccessStats, AccessStatsRemaining), DecodeError> {
+    let (mut uses, mut left) = (EvictionAccessStats::default(), AccessStatsRemaining::default());
     (uses.counts, left.count_pages) = get_sketch(input)?;
     if CONTENT_VERSION_SETTINGS < version {
         (uses.ghosts, left.ghost_pages) = get_sketch(input)?;
@@ -437,4 +440,4 @@ fn get_sketch(input: &mut &[u8]) -> Result<(FrequencySketch, u32), DecodeError> 
     }
 }
 
-layout!(struct ValueHeader { revision, deadline, key });
+layout!(struct SnapshotKeyHeader { revision, deadline, key });

@@ -5,9 +5,9 @@ use steadfast_codec::{Encode, limits};
 use super::{MemoryGrowth, ShardStateMachine};
 use crate::commands::string::increment::SUM_BYTES_MAX;
 use crate::entry::call::RedisCall;
-use crate::entry::request::{KeyCommand, RequestMode, WriteRequest};
-use crate::entry::{CommandEntry, LogCommand};
-use crate::keyspace::{EntryChanges, KEY_OVERHEAD_BYTES};
+use crate::entry::request::{KeyCommand, WriteAtomicityMode, WriteRequest};
+use crate::entry::{CommandBatchLogEntry, LogCommand};
+use crate::keyspace::{AppliedKeyChanges, KEY_OVERHEAD_BYTES};
 
 const STRING_KEY_BYTES_MAX: u64 = (limits::KEY_BYTES_MAX + limits::VALUE_BYTES_MAX) as u64 + KEY_OVERHEAD_BYTES;
 /// Steps for a command or condition that is not a call.
@@ -16,7 +16,7 @@ const ITEM_STEPS: u64 = 2;
 const EVICTION_STEPS: u64 = 4;
 
 impl ShardStateMachine {
-    pub fn estimate_steps(&self, entry: &CommandEntry) -> u64 {
+    pub fn estimate_steps(&self, entry: &CommandBatchLogEntry) -> u64 {
         let commands: u64 = entry.commands.iter().map(|it| self.estimate_command_steps(it)).sum();
         let expired = self.keyspace.count_expired(entry.stamp, entry.expired_max);
         let evicted = entry.eviction.as_ref().map_or(0, |eviction| {
@@ -34,15 +34,15 @@ impl ShardStateMachine {
 
     pub fn estimate_growth(&self, command: &LogCommand) -> MemoryGrowth {
         let adds_nothing = |request: &WriteRequest| match (&request.mode, &request.commands[..]) {
-            (RequestMode::Single, [KeyCommand::Delete(_)]) => true,
+            (WriteAtomicityMode::Single, [KeyCommand::Delete(_)]) => true,
             // An existing number may gain a digit; that is no reason to reject increments.
-            (RequestMode::Single, [KeyCommand::Increment(it)]) => self.keyspace.get(&it.key).is_some(),
+            (WriteAtomicityMode::Single, [KeyCommand::Increment(it)]) => self.keyspace.get(&it.key).is_some(),
             _ => false,
         };
         if command.as_write_request().is_none_or(adds_nothing) {
             return MemoryGrowth::default();
         }
-        let (mut after, mut changes) = (self.clone(), EntryChanges::default());
+        let (mut after, mut changes) = (self.clone(), AppliedKeyChanges::default());
         after.apply_command(command, &mut changes);
         let largest = |state: &Self| {
             let keys = changes.keys.iter().map(|key| state.keyspace.key_bytes(key.as_bytes()));

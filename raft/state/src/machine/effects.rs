@@ -10,7 +10,7 @@
 //! ```
 //!
 //! The client gets the script's result once the entry is applied. It must be applied to exactly the state that was
-//! copied: [`steadfast_raft::replica::write::propose`] ensures that, and [`ScriptReply::merge_into`] verifies
+//! copied: `steadfast_raft::replica::write::propose` ensures that, and [`ScriptReply::merge_into`] verifies
 //! it.
 
 use steadfast_codec::limits;
@@ -18,20 +18,20 @@ use steadfast_codec::types::{Revision, Slot};
 
 use super::ShardStateMachine;
 use crate::commands::check_reply_size;
-use crate::commands::script::{NEEDS_FULL_RUN, ScriptKeyScope, ScriptRunnerFn, ScriptStage};
+use crate::commands::script::{NEEDS_FULL_RUN, ScriptKeyScope, ScriptRunnerFn, ScriptScratchKeyspace};
 use crate::entry::call::{CallReply, RedisCall};
 use crate::entry::eviction::EVICTION_BYTES;
-use crate::entry::reply::{CommandReply, CommandResult, KeyResult, WriteResult};
-use crate::entry::request::{BatchOptions, WriteRequest};
-use crate::entry::{CommandEntry, LogCommand, codec};
+use crate::entry::reply::{CommandReply, CommandResult, KeyCommandResult, WriteResult};
+use crate::entry::request::{BatchExecutionContext, WriteRequest};
+use crate::entry::{CommandBatchLogEntry, LogCommand, codec};
 use crate::failure::{Failure, FailureKind};
-use crate::keyspace::EntryChanges;
+use crate::keyspace::AppliedKeyChanges;
 use crate::limit;
 
 #[derive(Debug)]
 pub struct ScriptEffects {
     /// The entry as it goes into the log.
-    pub entry: CommandEntry,
+    pub entry: CommandBatchLogEntry,
     /// For each command that had scripts, the reply to its client.
     pub script_replies: Vec<Option<ScriptReply>>,
     /// The trailing commands that did not fit in the entry. The first always fits.
@@ -70,9 +70,9 @@ impl LogCommand {
 
 impl ShardStateMachine {
     /// Runs the scripts of an entry on this copy of the state, and replaces them with their writes.
-    pub fn run_scripts(&mut self, entry: CommandEntry, run: &mut ScriptRunnerFn<'_>) -> ScriptEffects {
-        let CommandEntry { stamp, expired_max, eviction, commands } = entry;
-        let mut changes = EntryChanges::default();
+    pub fn run_scripts(&mut self, entry: CommandBatchLogEntry, run: &mut ScriptRunnerFn<'_>) -> ScriptEffects {
+        let CommandBatchLogEntry { stamp, expired_max, eviction, commands } = entry;
+        let mut changes = AppliedKeyChanges::default();
         self.keyspace.advance_time(stamp, expired_max, &mut changes);
         let mut scripts = commands.iter().filter(|command| command.has_scripts()).count();
         let (mut done, mut script_replies) = (Vec::with_capacity(commands.len()), Vec::new());
@@ -96,7 +96,7 @@ impl ShardStateMachine {
             if limits::ENTRY_BYTES_MAX < bytes && !done.is_empty() {
                 let overflow = [command].into_iter().chain(commands).collect();
                 return ScriptEffects {
-                    entry: CommandEntry { stamp, expired_max, eviction, commands: done },
+                    entry: CommandBatchLogEntry { stamp, expired_max, eviction, commands: done },
                     script_replies,
                     overflow,
                 };
@@ -105,7 +105,7 @@ impl ShardStateMachine {
             script_replies.push(reply);
         }
         ScriptEffects {
-            entry: CommandEntry { stamp, expired_max, eviction, commands: done },
+            entry: CommandBatchLogEntry { stamp, expired_max, eviction, commands: done },
             script_replies,
             overflow: Vec::new(),
         }
@@ -115,13 +115,13 @@ impl ShardStateMachine {
     fn stage_batch(
         &mut self,
         batch: &WriteRequest,
-        options: &BatchOptions,
+        options: &BatchExecutionContext,
         run: &mut ScriptRunnerFn<'_>,
     ) -> (LogCommand, CommandResult) {
         let instead = |calls: Vec<RedisCall>| {
             let output_bytes_max = u32::try_from(limits::SCRIPT_REPLIES_BYTES_MAX).expect("some MiB");
-            let BatchOptions { release, visits_max, seed, .. } = *options;
-            let options = BatchOptions { release, output_bytes_max, visits_max, seed, ..Default::default() };
+            let BatchExecutionContext { release, visits_max, seed, .. } = *options;
+            let options = BatchExecutionContext { release, output_bytes_max, visits_max, seed, ..Default::default() };
             LogCommand::Write(WriteRequest::batch(Vec::new(), calls, options))
         };
         self.keyspace.upgrade_release(options.release);
@@ -132,7 +132,7 @@ impl ShardStateMachine {
             let refused = WriteResult::ConditionFailed { current: None };
             return (instead(Vec::new()), CommandResult::Write(refused));
         }
-        let mut stage = ScriptStage::new(std::mem::take(&mut self.keyspace), options);
+        let mut stage = ScriptScratchKeyspace::new(std::mem::take(&mut self.keyspace), options);
         let mut outputs = Vec::with_capacity(batch.commands.len());
         let whole = stage.run_atomically(|stage| {
             let mut room = usize::try_from(options.output_bytes_max).unwrap_or(usize::MAX);
@@ -157,14 +157,14 @@ impl ShardStateMachine {
         let outputs = if whole == CallReply::Done { outputs } else { vec![whole] };
         let (keyspace, calls) = stage.finish();
         self.keyspace = keyspace;
-        let result = WriteResult::executed(outputs.into_iter().map(KeyResult::Output));
+        let result = WriteResult::executed(outputs.into_iter().map(KeyCommandResult::Output));
         (instead(calls), CommandResult::Write(result))
     }
 
     fn run_staged_call(
         &self,
         call: &RedisCall,
-        stage: &mut ScriptStage,
+        stage: &mut ScriptScratchKeyspace,
         run: &mut ScriptRunnerFn<'_>,
     ) -> Result<CallReply, Failure> {
         let Some(script) = call.as_script() else { return Ok(stage.execute_and_record(call)) };

@@ -25,21 +25,21 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use steadfast_codec::types::{Key, LogTime, MapEpoch, Revision, Slot};
+use steadfast_codec::types::{Key, LogTime, Revision, Slot, SlotMapEpoch};
 
 use self::meta::ClusterMap;
-use crate::commands::{self, ReadOutcome};
-use crate::context::CallContext;
+use crate::commands::{self, ReadResultsOrExpiry};
+use crate::context::CommandLimitsAndSeed;
 use crate::entry::call::RedisCall;
 use crate::entry::eviction::EvictionPolicy;
 use crate::entry::meta::MetaCommand;
 use crate::entry::reply::{CommandReply, CommandResult};
 use crate::entry::request::WriteRequest;
-use crate::entry::{CommandEntry, LogCommand};
+use crate::entry::{CommandBatchLogEntry, LogCommand};
 use crate::keyspace::access_stats::key_hash;
 use crate::keyspace::namespaces::ShardNamespaces;
-pub use crate::keyspace::stored::StoredKey;
-use crate::keyspace::{EntryChanges, Keyspace, accounted_bytes};
+pub use crate::keyspace::stored::StoredKeyValue;
+use crate::keyspace::{AppliedKeyChanges, Keyspace, accounted_bytes};
 
 pub mod content;
 mod cost;
@@ -56,7 +56,7 @@ pub struct ShardStateMachine {
     keyspace: Keyspace,
     /// Ascending, non-empty, non-adjacent ranges.
     slots: Arc<[RangeInclusive<Slot>]>,
-    epoch: MapEpoch,
+    epoch: SlotMapEpoch,
     /// Outside the meta shard it has only namespaces.
     meta: Arc<ClusterMap>,
 }
@@ -65,7 +65,7 @@ pub struct ShardStateMachine {
 pub struct ApplyOutcome {
     /// The replies to its commands, in order.
     pub replies: Vec<CommandReply>,
-    pub changes: EntryChanges,
+    pub changes: AppliedKeyChanges,
 }
 
 /// What a command would add if it were applied now.
@@ -81,7 +81,7 @@ pub struct MemoryGrowth {
 #[error("the slot belongs to another shard, as of epoch {epoch} of the slot map")]
 pub struct NotOwner {
     /// The version of the slot map that the shard knows. 0: it owns nothing yet.
-    pub epoch: MapEpoch,
+    pub epoch: SlotMapEpoch,
 }
 
 impl ShardStateMachine {
@@ -95,8 +95,8 @@ impl ShardStateMachine {
     }
 
     /// Applies one committed entry, whose commands have passed [`LogCommand::check_supported`].
-    pub fn apply(&mut self, entry: &CommandEntry) -> ApplyOutcome {
-        let mut changes = EntryChanges::default();
+    pub fn apply(&mut self, entry: &CommandBatchLogEntry) -> ApplyOutcome {
+        let mut changes = AppliedKeyChanges::default();
         self.keyspace.advance_time(entry.stamp, entry.expired_max, &mut changes);
         let before = self.revision();
         let commands = entry.commands.iter();
@@ -107,13 +107,18 @@ impl ShardStateMachine {
         ApplyOutcome { replies, changes }
     }
 
-    pub fn get(&self, key: &Key) -> Result<Option<&StoredKey>, NotOwner> {
+    pub fn get(&self, key: &Key) -> Result<Option<&StoredKeyValue>, NotOwner> {
         self.check_owner(Slot::for_key(key))?;
         Ok(self.keyspace.get(key))
     }
 
     /// Runs read-only calls at the leader's time `now`, and returns as many results as fit.
-    pub fn run_reads(&self, calls: &[RedisCall], now: LogTime, context: CallContext) -> Result<ReadOutcome, NotOwner> {
+    pub fn run_reads(
+        &self,
+        calls: &[RedisCall],
+        now: LogTime,
+        context: CommandLimitsAndSeed,
+    ) -> Result<ReadResultsOrExpiry, NotOwner> {
         if !self.owns_keys(calls.iter().flat_map(RedisCall::keys)) {
             return Err(NotOwner { epoch: self.epoch });
         }
@@ -122,7 +127,7 @@ impl ShardStateMachine {
 
     /// Returns the stored keys from `from` upwards, except those that another shard owns. A skipped key yields `None`,
     /// so that the caller can bound the work.
-    pub fn scan(&self, from: &[u8]) -> impl Iterator<Item = (&[u8], Option<&StoredKey>)> {
+    pub fn scan(&self, from: &[u8]) -> impl Iterator<Item = (&[u8], Option<&StoredKeyValue>)> {
         self.keyspace.iter_from(from).map(|stored| {
             let is_here = stored.exists_at(self.now()) && self.owns_slot(Slot::for_key_bytes(stored.key()));
             (stored.key(), is_here.then_some(stored))
@@ -135,7 +140,7 @@ impl ShardStateMachine {
         &self,
         from: &[u8],
         visits: usize,
-        mut see: impl FnMut(&StoredKey, u64, u8),
+        mut see: impl FnMut(&StoredKeyValue, u64, u8),
     ) -> Option<Vec<u8>> {
         let uses = self.keyspace.access_stats();
         for (looked, stored) in self.keyspace.iter_from(from).enumerate() {
@@ -160,7 +165,7 @@ impl ShardStateMachine {
     }
 
     /// Returns the slot map version that assigned the shard its slots. 0: none has yet.
-    pub fn epoch(&self) -> MapEpoch {
+    pub fn epoch(&self) -> SlotMapEpoch {
         self.epoch
     }
 
@@ -198,7 +203,7 @@ impl ShardStateMachine {
     }
 
     /// Returns some of the keys that the cluster's `policy` may evict.
-    pub fn sample_evictable(&self, policy: EvictionPolicy) -> Vec<&StoredKey> {
+    pub fn sample_evictable(&self, policy: EvictionPolicy) -> Vec<&StoredKeyValue> {
         self.keyspace.sample_evictable(policy)
     }
 
@@ -221,7 +226,7 @@ impl ShardStateMachine {
         self.next_deadline().is_some_and(|deadline| deadline <= self.now())
     }
 
-    fn apply_command(&mut self, command: &LogCommand, changes: &mut EntryChanges) -> CommandReply {
+    fn apply_command(&mut self, command: &LogCommand, changes: &mut AppliedKeyChanges) -> CommandReply {
         let result = match command {
             LogCommand::Write(request) => self.apply_write(request, changes),
             LogCommand::OwnSlots { slots, epoch } => self.assign_slots(slots, *epoch),
@@ -230,7 +235,7 @@ impl ShardStateMachine {
         CommandReply { result, applied: self.revision(), log_time: self.now() }
     }
 
-    fn apply_write(&mut self, request: &WriteRequest, changes: &mut EntryChanges) -> CommandResult {
+    fn apply_write(&mut self, request: &WriteRequest, changes: &mut AppliedKeyChanges) -> CommandResult {
         if let Some(options) = request.batch_options() {
             self.keyspace.upgrade_release(options.release);
         }
@@ -251,7 +256,7 @@ impl ShardStateMachine {
         keys.all(|key| self.owns_slot(Slot::for_key_bytes(key)))
     }
 
-    fn assign_slots(&mut self, slots: &[RangeInclusive<Slot>], epoch: MapEpoch) -> CommandResult {
+    fn assign_slots(&mut self, slots: &[RangeInclusive<Slot>], epoch: SlotMapEpoch) -> CommandResult {
         if self.epoch < epoch {
             self.epoch = epoch;
             self.slots = slots.into();

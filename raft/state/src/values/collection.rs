@@ -7,7 +7,7 @@ use steadfast_codec::types::{LogTime, Value};
 use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, layout};
 
 use super::map::FieldPair;
-use super::sequence::{ItemRef, ItemSequence};
+use super::sequence::{ItemSequence, SequenceItemRef};
 use super::{bloom, stream};
 use crate::values::bloom::Bloom;
 use crate::values::hash::{FIELD_DEADLINE_MAX, Hash};
@@ -159,7 +159,7 @@ impl Collection {
         if let Self::Hash(hash) = self { Some(hash) } else { None }
     }
 
-    pub fn item_deadline(&self, entry: ItemRef<'_>) -> Option<LogTime> {
+    pub fn item_deadline(&self, entry: SequenceItemRef<'_>) -> Option<LogTime> {
         self.as_hash()?.field_deadline(FieldPair::decode(entry).name.bytes())
     }
 
@@ -242,7 +242,7 @@ impl Collection {
     ///   hash  option end u64, if one of its fields has any | field | value
     ///   list  item       set  member       zset  score f64 | member       stream, filter  record
     /// ```
-    pub(crate) fn put_item(&self, out: &mut impl ByteSink, entry: ItemRef<'_>) {
+    pub(crate) fn put_item(&self, out: &mut impl ByteSink, entry: SequenceItemRef<'_>) {
         match self {
             Self::List(_) | Self::Stream(_) | Self::Bloom(_) => out.put_bytes32(entry.bytes()),
             Self::Hash(hash) => {

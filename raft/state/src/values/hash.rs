@@ -6,7 +6,7 @@
 use steadfast_codec::types::LogTime;
 
 use super::map::FieldMap;
-use super::sequence::ItemRef;
+use super::sequence::SequenceItemRef;
 use crate::values::zset::SortedSet;
 
 /// The latest field deadline that Redis allows.
@@ -77,7 +77,7 @@ impl Hash {
     }
 
     /// Returns the value of an unexpired field.
-    pub(crate) fn get(&self, field: &[u8], now: LogTime) -> Option<ItemRef<'_>> {
+    pub(crate) fn get(&self, field: &[u8], now: LogTime) -> Option<SequenceItemRef<'_>> {
         self.fields.get(field).filter(|_| self.field_deadline(field).is_none_or(|end| now < end))
     }
 

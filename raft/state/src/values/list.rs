@@ -2,7 +2,7 @@
 
 use std::ops::{Deref, DerefMut, Range};
 
-use super::sequence::{ItemRef, ItemSequence};
+use super::sequence::{ItemSequence, SequenceItemRef};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct List(ItemSequence);
@@ -38,7 +38,7 @@ impl List {
     }
 
     /// Returns all items with their indexes, forwards or in reverse.
-    pub(crate) fn iter_indexed(&self, behind: bool) -> impl Iterator<Item = (usize, ItemRef<'_>)> {
+    pub(crate) fn iter_indexed(&self, behind: bool) -> impl Iterator<Item = (usize, SequenceItemRef<'_>)> {
         let (forwards, backwards) = if behind { (0, self.len()) } else { (self.len(), 0) };
         let forwards = self.range(0..forwards).enumerate();
         forwards.chain(self.iter_rev().take(backwards))

@@ -13,7 +13,7 @@ use std::ops::Range;
 use bytes::BufMut;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::sequence::{ItemRef, ItemSequence, SequenceIter};
+use super::sequence::{ItemSequence, SequenceItemRef, SequenceIter};
 
 /// Most names returned in name order: as many as Redis keeps in insertion order.
 pub(crate) const ORDERED_NAMES_MAX: usize = 128;
@@ -30,12 +30,12 @@ pub struct FieldMap {
 
 #[derive(Clone, Copy, Debug)]
 pub struct FieldPair<'a> {
-    pub name: ItemRef<'a>,
-    pub value: ItemRef<'a>,
+    pub name: SequenceItemRef<'a>,
+    pub value: SequenceItemRef<'a>,
 }
 
 impl<'a> FieldPair<'a> {
-    pub fn decode(entry: ItemRef<'a>) -> Self {
+    pub fn decode(entry: SequenceItemRef<'a>) -> Self {
         let name = length_prefixed_range(entry.bytes(), HASH_BYTES);
         Self { value: entry.slice(name.end..entry.len()), name: entry.slice(name) }
     }
@@ -64,7 +64,7 @@ impl FieldMap {
         self.entries.mark_changed();
     }
 
-    pub(crate) fn get(&self, name: &[u8]) -> Option<ItemRef<'_>> {
+    pub(crate) fn get(&self, name: &[u8]) -> Option<SequenceItemRef<'_>> {
         let place = entry_prefix(name, 0);
         let (_, entry) = self.entries.search(&place);
         entry.map(|entry| entry.slice(place.len()..entry.len()))
@@ -153,7 +153,7 @@ fn decode_pairs(entries: SequenceIter<'_>) -> impl Iterator<Item = FieldPair<'_>
     entries.map(FieldPair::decode)
 }
 
-fn entry_cursor(entry: ItemRef<'_>) -> u64 {
+fn entry_cursor(entry: SequenceItemRef<'_>) -> u64 {
     let hash = entry.bytes().first_chunk();
     u64::from_be_bytes(*hash.expect("it was made with all its parts")) >> (64 - CURSOR_BITS)
 }

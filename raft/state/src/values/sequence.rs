@@ -44,7 +44,7 @@ const REVERSE_BATCH_LEN: usize = 128;
 /// Byte strings in insertion order or sorted order.
 #[derive(Clone, Default)]
 pub struct ItemSequence {
-    pub(crate) root: Node,
+    pub(crate) root: SequenceNode,
     len: usize,
     bytes: u64,
     changed: bool,
@@ -52,7 +52,7 @@ pub struct ItemSequence {
 
 /// How to locate an entry.
 #[derive(Clone, Copy, Debug)]
-enum SequenceTarget<'a> {
+enum ItemSequenceLocator<'a> {
     /// By index. One past the last means the end.
     Index(usize),
     /// By prefix, in a sorted sequence.
@@ -60,17 +60,17 @@ enum SequenceTarget<'a> {
 }
 
 #[derive(Clone)]
-pub(crate) enum Node {
+pub(crate) enum SequenceNode {
     Leaf(SequenceLeaf),
-    Branch(Arc<Vec<Child>>),
+    Branch(Arc<Vec<SequenceChild>>),
 }
 
 #[derive(Clone)]
-pub(crate) struct Child {
+pub(crate) struct SequenceChild {
     pub(crate) from: Arc<[u8]>,
     pub(crate) len: usize,
     pub(crate) bytes: u64,
-    pub(crate) node: Node,
+    pub(crate) node: SequenceNode,
 }
 
 /// Entries in one allocation: their offsets, then their bytes. An empty leaf has no bytes.
@@ -79,7 +79,7 @@ pub(crate) struct SequenceLeaf(Arc<[u8]>);
 
 /// An entry, or a part of one, borrowed in place.
 #[derive(Clone, Copy)]
-pub struct ItemRef<'a> {
+pub struct SequenceItemRef<'a> {
     leaf: &'a Arc<[u8]>,
     start: usize,
     end: usize,
@@ -109,22 +109,22 @@ impl ItemSequence {
     }
 
     /// Returns the entry at this index, from 0.
-    pub(crate) fn get(&self, at: usize) -> Option<ItemRef<'_>> {
+    pub(crate) fn get(&self, at: usize) -> Option<SequenceItemRef<'_>> {
         self.range(at..self.len).next()
     }
 
     /// Returns the count of entries below `place`, and the one with that prefix. Requires sorted entries.
-    pub(crate) fn search(&self, place: &[u8]) -> (usize, Option<ItemRef<'_>>) {
+    pub(crate) fn search(&self, place: &[u8]) -> (usize, Option<SequenceItemRef<'_>>) {
         let (mut node, mut before) = (&self.root, 0);
         loop {
             match node {
-                Node::Branch(children) => {
-                    let (at, _) = find_child(children, SequenceTarget::Prefix(place));
+                SequenceNode::Branch(children) => {
+                    let (at, _) = find_child(children, ItemSequenceLocator::Prefix(place));
                     before += children[..at].iter().map(|child| child.len).sum::<usize>();
                     node = &children[at].node;
                 }
-                Node::Leaf(leaf) => {
-                    let at = leaf.index_of(SequenceTarget::Prefix(place));
+                SequenceNode::Leaf(leaf) => {
+                    let at = leaf.index_of(ItemSequenceLocator::Prefix(place));
                     let there = (at < leaf.len()).then(|| leaf.item(at));
                     return (before + at, there.filter(|item| item.bytes().starts_with(place)));
                 }
@@ -141,14 +141,16 @@ impl ItemSequence {
         }
         loop {
             match node {
-                Node::Branch(children) => {
-                    let (child, SequenceTarget::Index(rest)) = find_child(children, SequenceTarget::Index(at)) else {
+                SequenceNode::Branch(children) => {
+                    let (child, ItemSequenceLocator::Index(rest)) =
+                        find_child(children, ItemSequenceLocator::Index(at))
+                    else {
                         unreachable!("a number leads to a number")
                     };
                     path.push(children[child + 1..].iter());
                     (node, at) = (&children[child].node, rest);
                 }
-                Node::Leaf(leaf) => return SequenceIter { path, leaf: Some(leaf), at, left },
+                SequenceNode::Leaf(leaf) => return SequenceIter { path, leaf: Some(leaf), at, left },
             }
         }
     }
@@ -158,7 +160,7 @@ impl ItemSequence {
     }
 
     /// Returns all with their indexes, the last first.
-    pub(crate) fn iter_rev(&self) -> impl Iterator<Item = (usize, ItemRef<'_>)> {
+    pub(crate) fn iter_rev(&self) -> impl Iterator<Item = (usize, SequenceItemRef<'_>)> {
         // A stretch at a time: leaves are read forwards.
         let stretches = (0..self.len.div_ceil(REVERSE_BATCH_LEN)).rev();
         stretches.flat_map(|number| {
@@ -170,7 +172,7 @@ impl ItemSequence {
 
     /// Inserts an entry before this index, or at the end.
     pub(crate) fn insert(&mut self, at: usize, entry: &[u8]) {
-        self.insert_or_replace(SequenceTarget::Index(at), None, entry);
+        self.insert_or_replace(ItemSequenceLocator::Index(at), None, entry);
     }
 
     pub fn push(&mut self, entry: &[u8]) {
@@ -178,29 +180,29 @@ impl ItemSequence {
     }
 
     pub(crate) fn replace(&mut self, at: usize, entry: &[u8]) {
-        let before = self.get(at).map(ItemRef::len);
-        self.insert_or_replace(SequenceTarget::Index(at), before, entry);
+        let before = self.get(at).map(SequenceItemRef::len);
+        self.insert_or_replace(ItemSequenceLocator::Index(at), before, entry);
     }
 
     pub(crate) fn insert_sorted(&mut self, entry: &[u8]) {
-        self.insert_or_replace(SequenceTarget::Prefix(entry), None, entry);
+        self.insert_or_replace(ItemSequenceLocator::Prefix(entry), None, entry);
     }
 
     /// Inserts an entry into a sorted sequence, replacing the one with the same first `place` bytes, if any. Returns
     /// whether there was none. No such prefix may be a prefix of another.
     pub(crate) fn upsert_sorted(&mut self, entry: &[u8], place: usize) -> bool {
         let place = &entry[..place];
-        let before = self.search(place).1.map(ItemRef::len);
-        self.insert_or_replace(SequenceTarget::Prefix(place), before, entry);
+        let before = self.search(place).1.map(SequenceItemRef::len);
+        self.insert_or_replace(ItemSequenceLocator::Prefix(place), before, entry);
         before.is_none()
     }
 
     /// `before`: the length of the entry that it replaces.
-    fn insert_or_replace(&mut self, position: SequenceTarget<'_>, before: Option<usize>, entry: &[u8]) {
+    fn insert_or_replace(&mut self, position: ItemSequenceLocator<'_>, before: Option<usize>, entry: &[u8]) {
         let right = self.root.insert_or_replace(position, before, entry);
         if !right.is_empty() {
-            let left = Child::new(Arc::default(), std::mem::take(&mut self.root));
-            self.root = Node::Branch(Arc::new(std::iter::once(left).chain(right).collect()));
+            let left = SequenceChild::new(Arc::default(), std::mem::take(&mut self.root));
+            self.root = SequenceNode::Branch(Arc::new(std::iter::once(left).chain(right).collect()));
         }
         self.len += usize::from(before.is_none());
         self.bytes = self.bytes + entry.len() as u64 - before.unwrap_or(0) as u64;
@@ -223,7 +225,7 @@ impl ItemSequence {
         self.collapse_root();
     }
 
-    pub(crate) fn retain(&mut self, stays: impl Fn(ItemRef<'_>) -> bool) {
+    pub(crate) fn retain(&mut self, stays: impl Fn(SequenceItemRef<'_>) -> bool) {
         self.root.retain(&stays);
         let (len, bytes) = self.root.totals();
         self.changed |= len != self.len;
@@ -233,7 +235,7 @@ impl ItemSequence {
 
     /// Restores invariant 1 at the root.
     fn collapse_root(&mut self) {
-        while let Node::Branch(children) = &self.root
+        while let SequenceNode::Branch(children) = &self.root
             && children.len() < 2
         {
             self.root = children.first().map(|only| only.node.clone()).unwrap_or_default();
@@ -241,7 +243,7 @@ impl ItemSequence {
     }
 }
 
-impl Node {
+impl SequenceNode {
     /// Returns the number of its entries, and their bytes.
     pub(crate) fn totals(&self) -> (usize, u64) {
         match self {
@@ -251,14 +253,19 @@ impl Node {
     }
 
     /// Inserts an entry, or replaces one that was `before` bytes long. Returns the nodes split off to the right.
-    fn insert_or_replace(&mut self, position: SequenceTarget<'_>, before: Option<usize>, entry: &[u8]) -> Vec<Child> {
+    fn insert_or_replace(
+        &mut self,
+        position: ItemSequenceLocator<'_>,
+        before: Option<usize>,
+        entry: &[u8],
+    ) -> Vec<SequenceChild> {
         let replaces = before.is_some();
         let children = match self {
             Self::Leaf(leaf) => {
                 let mut parts = leaf.with_entry(leaf.index_of(position), replaces, entry).into_iter().flatten();
                 *leaf = parts.next().expect("there is an entry at least");
                 let mut last = leaf.clone();
-                return parts.map(|part| Child::after_split(&mut last, part, position)).collect();
+                return parts.map(|part| SequenceChild::after_split(&mut last, part, position)).collect();
             }
             Self::Branch(children) => Arc::make_mut(children),
         };
@@ -278,7 +285,7 @@ impl Node {
             return Vec::new();
         }
         let upper = children.split_off(middle);
-        vec![Child::new(Arc::clone(&upper[0].from), Self::Branch(Arc::new(upper)))]
+        vec![SequenceChild::new(Arc::clone(&upper[0].from), Self::Branch(Arc::new(upper)))]
     }
 
     /// Removes some but not all entries, and returns their bytes.
@@ -287,12 +294,17 @@ impl Node {
             Self::Leaf(leaf) => {
                 let (before, after) = (0..range.start, range.end..leaf.len());
                 let bytes = leaf.byte_range(range).len() as u64;
-                *leaf = SequenceLeaf::pack(&[LeafPiece::Range(leaf, before), LeafPiece::Range(leaf, after)]);
+                *leaf = SequenceLeaf::pack(&[
+                    SequenceLeafPiece::Range(leaf, before),
+                    SequenceLeafPiece::Range(leaf, after),
+                ]);
                 return bytes;
             }
             Self::Branch(children) => Arc::make_mut(children),
         };
-        let (first, SequenceTarget::Index(mut from)) = find_child(children, SequenceTarget::Index(range.start)) else {
+        let (first, ItemSequenceLocator::Index(mut from)) =
+            find_child(children, ItemSequenceLocator::Index(range.start))
+        else {
             unreachable!("a number leads to a number")
         };
         let (mut at, mut left, mut bytes) = (first, range.len(), 0);
@@ -317,11 +329,11 @@ impl Node {
         bytes
     }
 
-    fn retain(&mut self, stays: &impl Fn(ItemRef<'_>) -> bool) {
+    fn retain(&mut self, stays: &impl Fn(SequenceItemRef<'_>) -> bool) {
         match self {
             Self::Leaf(leaf) => {
                 let kept = (0..leaf.len()).map(|at| leaf.item(at)).filter(|item| stays(*item));
-                let kept: Vec<_> = kept.map(|item| LeafPiece::One(item.bytes())).collect();
+                let kept: Vec<_> = kept.map(|item| SequenceLeafPiece::One(item.bytes())).collect();
                 if kept.len() < leaf.len() {
                     *leaf = SequenceLeaf::pack(&kept);
                 }
@@ -356,10 +368,13 @@ impl Node {
     }
 
     /// Appends the entries of the right neighbour.
-    fn append(&mut self, right: Child) {
+    fn append(&mut self, right: SequenceChild) {
         match (self, right.node) {
             (Self::Leaf(a), Self::Leaf(b)) => {
-                *a = SequenceLeaf::pack(&[LeafPiece::Range(a, 0..a.len()), LeafPiece::Range(&b, 0..b.len())]);
+                *a = SequenceLeaf::pack(&[
+                    SequenceLeafPiece::Range(a, 0..a.len()),
+                    SequenceLeafPiece::Range(&b, 0..b.len()),
+                ]);
             }
             (Self::Branch(a), Self::Branch(b)) => {
                 let mut more = Arc::unwrap_or_clone(b);
@@ -374,17 +389,17 @@ impl Node {
     }
 }
 
-impl Child {
-    fn new(from: Arc<[u8]>, node: Node) -> Self {
+impl SequenceChild {
+    fn new(from: Arc<[u8]>, node: SequenceNode) -> Self {
         let (len, bytes) = node.totals();
         Self { from, len, bytes, node }
     }
 
     /// Returns the child for `leaf`, which follows `last`, and updates `last` to it.
-    fn after_split(last: &mut SequenceLeaf, leaf: SequenceLeaf, position: SequenceTarget<'_>) -> Self {
+    fn after_split(last: &mut SequenceLeaf, leaf: SequenceLeaf, position: ItemSequenceLocator<'_>) -> Self {
         let from = match position {
-            SequenceTarget::Index(_) => Arc::default(),
-            SequenceTarget::Prefix(_) => {
+            ItemSequenceLocator::Index(_) => Arc::default(),
+            ItemSequenceLocator::Prefix(_) => {
                 // The shortest separator of the two, since it stays in memory.
                 let (below, first) = (last.item(last.len() - 1).bytes(), leaf.item(0).bytes());
                 let alike = below.iter().zip(first).take_while(|(a, b)| a == b).count();
@@ -392,25 +407,25 @@ impl Child {
             }
         };
         *last = leaf.clone();
-        Self::new(from, Node::Leaf(leaf))
+        Self::new(from, SequenceNode::Leaf(leaf))
     }
 }
 
 /// Returns the child that holds the target, and the target within it. The first child's `from` is ignored.
-fn find_child<'a>(children: &[Child], position: SequenceTarget<'a>) -> (usize, SequenceTarget<'a>) {
+fn find_child<'a>(children: &[SequenceChild], position: ItemSequenceLocator<'a>) -> (usize, ItemSequenceLocator<'a>) {
     match position {
-        SequenceTarget::Prefix(place) => {
+        ItemSequenceLocator::Prefix(place) => {
             (children[1..].partition_point(|child| !bytes_less_than(place, &child.from)), position)
         }
-        SequenceTarget::Index(mut at) => {
+        ItemSequenceLocator::Index(mut at) => {
             let last = children.len() - 1;
             for (number, child) in children[..last].iter().enumerate() {
                 if at < child.len {
-                    return (number, SequenceTarget::Index(at));
+                    return (number, ItemSequenceLocator::Index(at));
                 }
                 at -= child.len;
             }
-            (last, SequenceTarget::Index(at))
+            (last, ItemSequenceLocator::Index(at))
         }
     }
 }
@@ -421,7 +436,7 @@ fn bytes_less_than(a: &[u8], b: &[u8]) -> bool {
     differing.map_or_else(|| a < b, |(a, b)| a < b)
 }
 
-fn merge_if_small(children: &mut Vec<Child>, at: usize) {
+fn merge_if_small(children: &mut Vec<SequenceChild>, at: usize) {
     if children.get(at).is_none_or(|child| !child.node.is_small()) {
         return;
     }
@@ -438,7 +453,7 @@ fn merge_if_small(children: &mut Vec<Child>, at: usize) {
 }
 
 /// What a leaf is packed from.
-enum LeafPiece<'a> {
+enum SequenceLeafPiece<'a> {
     One(&'a [u8]),
     /// Some of the entries of another leaf.
     Range(&'a SequenceLeaf, Range<usize>),
@@ -464,16 +479,16 @@ impl SequenceLeaf {
         start(entries.start)..start(entries.end)
     }
 
-    fn item(&self, at: usize) -> ItemRef<'_> {
+    fn item(&self, at: usize) -> SequenceItemRef<'_> {
         let Range { start, end } = self.byte_range(at..at + 1);
-        ItemRef { leaf: &self.0, start, end }
+        SequenceItemRef { leaf: &self.0, start, end }
     }
 
     /// Returns the index of the target entry, or of the first after it.
-    fn index_of(&self, position: SequenceTarget<'_>) -> usize {
+    fn index_of(&self, position: ItemSequenceLocator<'_>) -> usize {
         let place = match position {
-            SequenceTarget::Index(at) => return at,
-            SequenceTarget::Prefix(place) => place,
+            ItemSequenceLocator::Index(at) => return at,
+            ItemSequenceLocator::Prefix(place) => place,
         };
         let (mut low, mut high) = (0, self.len());
         while low < high {
@@ -492,11 +507,15 @@ impl SequenceLeaf {
         let (count, is_full) = (self.len(), LEAF_BYTES < self.0.len() + OFFSET_BYTES + entry.len());
         if is_full && !replaces && 0 < count && (at == 0 || at == count) {
             // With ascending or descending inserts, the existing leaf stays full.
-            let (this, new) = (Some(self.clone()), Some(Self::pack(&[LeafPiece::One(entry)])));
+            let (this, new) = (Some(self.clone()), Some(Self::pack(&[SequenceLeafPiece::One(entry)])));
             return if at == 0 { [new, this, None] } else { [this, new, None] };
         }
         let (before, after) = (0..at, at + usize::from(replaces)..count);
-        let all = [LeafPiece::Range(self, before), LeafPiece::One(entry), LeafPiece::Range(self, after)];
+        let all = [
+            SequenceLeafPiece::Range(self, before),
+            SequenceLeafPiece::One(entry),
+            SequenceLeafPiece::Range(self, after),
+        ];
         let all = Self::pack(&all);
         let count = all.len();
         if all.0.len() <= LEAF_BYTES || count == 1 {
@@ -508,16 +527,17 @@ impl SequenceLeaf {
             let is_lower = |at: &usize| all.entry_offset(*at) < all.0.len() / 2;
             ((1..count - 1).take_while(is_lower).count() + 1, count)
         };
-        let part = |range: Range<usize>| (!range.is_empty()).then(|| Self::pack(&[LeafPiece::Range(&all, range)]));
+        let part =
+            |range: Range<usize>| (!range.is_empty()).then(|| Self::pack(&[SequenceLeafPiece::Range(&all, range)]));
         [part(0..first), part(first..second), part(second..count)]
     }
 
-    fn pack(pieces: &[LeafPiece<'_>]) -> Self {
+    fn pack(pieces: &[SequenceLeafPiece<'_>]) -> Self {
         let (mut count, mut bytes) = (0, 0);
         for piece in pieces {
             let (entries, len) = match piece {
-                LeafPiece::One(entry) => (1, entry.len()),
-                LeafPiece::Range(leaf, range) => (range.len(), leaf.byte_range(range.clone()).len()),
+                SequenceLeafPiece::One(entry) => (1, entry.len()),
+                SequenceLeafPiece::Range(leaf, range) => (range.len(), leaf.byte_range(range.clone()).len()),
             };
             (count, bytes) = (count + entries, bytes + len);
         }
@@ -532,11 +552,11 @@ impl SequenceLeaf {
         };
         for piece in pieces {
             let source = match piece {
-                LeafPiece::One(entry) => {
+                SequenceLeafPiece::One(entry) => {
                     begin(all, end);
                     entry
                 }
-                LeafPiece::Range(leaf, range) => {
+                SequenceLeafPiece::Range(leaf, range) => {
                     let span = leaf.byte_range(range.clone());
                     range.clone().for_each(|at| begin(all, end + leaf.entry_offset(at) - span.start));
                     &leaf.0[span]
@@ -549,7 +569,7 @@ impl SequenceLeaf {
     }
 }
 
-impl<'a> ItemRef<'a> {
+impl<'a> SequenceItemRef<'a> {
     pub fn bytes(self) -> &'a [u8] {
         &self.leaf[self.start..self.end]
     }
@@ -579,7 +599,7 @@ impl<'a> ItemRef<'a> {
 
 pub struct SequenceIter<'a> {
     /// What is left of the branches above the leaf.
-    path: Vec<slice::Iter<'a, Child>>,
+    path: Vec<slice::Iter<'a, SequenceChild>>,
     leaf: Option<&'a SequenceLeaf>,
     /// The next entry of the leaf.
     at: usize,
@@ -588,9 +608,9 @@ pub struct SequenceIter<'a> {
 }
 
 impl<'a> Iterator for SequenceIter<'a> {
-    type Item = ItemRef<'a>;
+    type Item = SequenceItemRef<'a>;
 
-    fn next(&mut self) -> Option<ItemRef<'a>> {
+    fn next(&mut self) -> Option<SequenceItemRef<'a>> {
         self.left = self.left.checked_sub(1)?;
         loop {
             if let Some(leaf) = self.leaf.filter(|leaf| self.at < leaf.len()) {
@@ -599,8 +619,8 @@ impl<'a> Iterator for SequenceIter<'a> {
             }
             (self.leaf, self.at) = (None, 0);
             match self.path.last_mut()?.next().map(|child| &child.node) {
-                Some(Node::Leaf(leaf)) => self.leaf = Some(leaf),
-                Some(Node::Branch(children)) => self.path.push(children.iter()),
+                Some(SequenceNode::Leaf(leaf)) => self.leaf = Some(leaf),
+                Some(SequenceNode::Branch(children)) => self.path.push(children.iter()),
                 None => drop(self.path.pop()),
             }
         }
@@ -613,7 +633,7 @@ impl<'a> Iterator for SequenceIter<'a> {
 
 impl ExactSizeIterator for SequenceIter<'_> {}
 
-impl Default for Node {
+impl Default for SequenceNode {
     fn default() -> Self {
         Self::Leaf(SequenceLeaf::default())
     }
@@ -621,7 +641,7 @@ impl Default for Node {
 
 impl PartialEq for ItemSequence {
     fn eq(&self, other: &Self) -> bool {
-        self.len == other.len && self.iter().map(ItemRef::bytes).eq(other.iter().map(ItemRef::bytes))
+        self.len == other.len && self.iter().map(SequenceItemRef::bytes).eq(other.iter().map(SequenceItemRef::bytes))
     }
 }
 
@@ -633,7 +653,7 @@ impl fmt::Debug for ItemSequence {
     }
 }
 
-impl fmt::Debug for ItemRef<'_> {
+impl fmt::Debug for SequenceItemRef<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.bytes().escape_ascii())
     }

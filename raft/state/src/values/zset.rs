@@ -12,7 +12,7 @@ use std::ops::Range;
 use bytes::BufMut;
 
 use super::map::FieldMap;
-use super::sequence::{ItemRef, ItemSequence};
+use super::sequence::{ItemSequence, SequenceItemRef};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SortedSet {
@@ -22,7 +22,7 @@ pub struct SortedSet {
 
 #[derive(Clone, Copy, Debug)]
 pub struct ScoredMember<'a> {
-    pub member: ItemRef<'a>,
+    pub member: SequenceItemRef<'a>,
     pub score: f64,
 }
 
@@ -34,7 +34,7 @@ const PASS_ITEMS_PER_CHANGE: usize = 32;
 const SIGN_BIT: u64 = 1 << 63;
 
 impl<'a> ScoredMember<'a> {
-    pub fn decode(entry: ItemRef<'a>) -> Self {
+    pub fn decode(entry: SequenceItemRef<'a>) -> Self {
         let score = decode_score(entry.bytes());
         Self { member: entry.slice(SCORE_BYTES..entry.len()), score }
     }

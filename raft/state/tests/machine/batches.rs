@@ -1,13 +1,13 @@
 //! Operations given by their arguments: their encoding, and the memory reserved for them.
 
 use bytes::{Bytes, BytesMut};
-use steadfast_codec::types::{Key, LogTime, MapEpoch, Revision, Slot};
+use steadfast_codec::types::{Key, LogTime, Revision, Slot, SlotMapEpoch};
 use steadfast_codec::{Decode, Encode, limits};
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::call::{CallReply, DEPTH_MAX, RedisCall};
-use steadfast_state::entry::reply::{KeyResult, WriteResult};
-use steadfast_state::entry::request::{BatchOptions, Condition, Predicate, RequestMode, WriteRequest};
-use steadfast_state::entry::{CommandEntry, LogCommand};
+use steadfast_state::entry::reply::{KeyCommandResult, WriteResult};
+use steadfast_state::entry::request::{BatchExecutionContext, Condition, Predicate, WriteAtomicityMode, WriteRequest};
+use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
 use steadfast_state::machine::ShardStateMachine;
 
 use super::codec::check_round_trip;
@@ -27,7 +27,7 @@ fn batch_and_reply_encodings_are_stable() {
     let calls =
         vec![redis_call("SET", vec![static_bytes("k"), static_bytes("v")]), redis_call("TTL", vec![static_bytes("k")])];
     let predicate = Predicate::Unchanged { revision: Revision(7), since: None };
-    let options = BatchOptions { output_bytes_max: 9, visits_max: 5, seed: 3, ..Default::default() };
+    let options = BatchExecutionContext { output_bytes_max: 9, visits_max: 5, seed: 3, ..Default::default() };
     let batch = LogCommand::Write(WriteRequest::batch(vec![Condition { key, predicate }], calls, options));
     let mut out = BytesMut::new();
     batch.put(&mut out);
@@ -54,9 +54,9 @@ fn batch_and_reply_encodings_are_stable() {
         CallReply::Set(vec![CallReply::Bytes(static_bytes("a"))]),
         CallReply::Failed("no".into()),
     ];
-    let ran = WriteResult::executed(outputs.into_iter().map(KeyResult::Output));
+    let ran = WriteResult::executed(outputs.into_iter().map(KeyCommandResult::Output));
     for result in [WriteResult::ConditionFailed { current: None }, ran] {
-        check_round_trip(&result, &RequestMode::Batch(BatchOptions::default()));
+        check_round_trip(&result, &WriteAtomicityMode::Batch(BatchExecutionContext::default()));
     }
     let deep = (0..=DEPTH_MAX).fold(CallReply::Nil, |inner, _| CallReply::List(vec![inner]));
     let mut out = BytesMut::new();
@@ -66,20 +66,20 @@ fn batch_and_reply_encodings_are_stable() {
 
 /// A node compares the upper bound with its memory first, and looks closer only past it.
 #[test]
-fn batch_growth_never_exceeds_its_upper_bound() {
+fn batch_memory_growth_never_exceeds_its_estimated_bound() {
     let all = Slot::new(0).expect("the first")..=Slot::new(Slot::COUNT - 1).expect("the last");
-    let own = LogCommand::OwnSlots { slots: vec![all], epoch: MapEpoch(1) };
+    let own = LogCommand::OwnSlots { slots: vec![all], epoch: SlotMapEpoch(1) };
     let mut state = ShardStateMachine::default();
     let large = Bytes::from(vec![b'v'; limits::VALUE_BYTES_MAX]);
     let many = (0..6).flat_map(|n| [Bytes::from(format!("{{a}}{n}")), large.clone()]).collect();
     let set = redis_call("SET", vec![static_bytes("{a}from"), large.clone()]);
     let run = |calls: Vec<RedisCall>| {
         let (output_bytes_max, visits_max) = (1 << 20, 1 << 20);
-        let options = BatchOptions { output_bytes_max, visits_max, ..Default::default() };
+        let options = BatchExecutionContext { output_bytes_max, visits_max, ..Default::default() };
         LogCommand::Write(WriteRequest::batch(Vec::new(), calls, options))
     };
     let commands = vec![own, run(vec![set])];
-    state.apply(&CommandEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+    state.apply(&CommandBatchLogEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
     for (calls, least) in [
         (vec![redis_call("MSET", many)], 6 << 20),
         (vec![redis_call("COPY", vec![static_bytes("{a}from"), static_bytes("{a}to")])], 1 << 20),

@@ -4,28 +4,29 @@ use bytes::Bytes;
 use steadfast_codec::DecodeError;
 use steadfast_codec::limits::{CHUNK_BYTES, VALUE_BYTES_MAX};
 use steadfast_codec::types::{
-    ClusterId, GroupId, LogTime, MapEpoch, NodeId, OperationId, ReplicaId, Revision, ShardId, TtlMs, Value,
+    ClusterId, GroupId, LogTime, MembershipOperationId, NodeId, ReplicaId, Revision, ShardId, SlotMapEpoch, TtlMs,
+    Value,
 };
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::eviction::{EvictionDirective, EvictionPolicy};
-use steadfast_state::entry::membership::{MapDecision, MembershipRequest, NodeAddresses};
-use steadfast_state::entry::meta::{GroupPhase, InitialClusterMap, MetaCommand, ShardRecord};
-use steadfast_state::entry::request::{BatchOptions, KeyCommand, WriteRequest};
-use steadfast_state::entry::{CommandEntry, LogCommand};
-use steadfast_state::keyspace::access_stats::{AccessStats, key_hash};
+use steadfast_state::entry::membership::{ClusterMapDecision, MembershipRequest, NodeAddresses};
+use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, ShardRecord};
+use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
+use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
+use steadfast_state::keyspace::access_stats::{EvictionAccessStats, key_hash};
 use steadfast_state::keyspace::sketch::PAGE_BYTES;
 use steadfast_state::machine::ShardStateMachine;
-use steadfast_state::machine::content::{StateLoadError, StateLoader};
+use steadfast_state::machine::content::{SnapshotStateLoader, StateLoadError};
 
 use crate::codec::{slot_ranges, test_key, test_value, unhex};
 
-fn log_entry(stamp: u64, commands: Vec<LogCommand>) -> CommandEntry {
-    CommandEntry { stamp: LogTime(stamp), expired_max: 0, eviction: None, commands }
+fn log_entry(stamp: u64, commands: Vec<LogCommand>) -> CommandBatchLogEntry {
+    CommandBatchLogEntry { stamp: LogTime(stamp), expired_max: 0, eviction: None, commands }
 }
 
 fn own_slots_command(ranges: &[(u16, u16)]) -> LogCommand {
-    LogCommand::OwnSlots { slots: slot_ranges(ranges), epoch: MapEpoch(3) }
+    LogCommand::OwnSlots { slots: slot_ranges(ranges), epoch: SlotMapEpoch(3) }
 }
 
 fn put_command(name: &str, value: Value, ttl: Option<u64>) -> LogCommand {
@@ -37,7 +38,7 @@ fn snapshot_bytes(state: &ShardStateMachine) -> Vec<u8> {
 }
 
 fn load_state(bytes: &[u8]) -> Result<ShardStateMachine, StateLoadError> {
-    let mut loader = StateLoader::default();
+    let mut loader = SnapshotStateLoader::default();
     loader.feed(bytes)?;
     loader.finish()
 }
@@ -75,11 +76,11 @@ fn state_with_cluster_map() -> ShardStateMachine {
     let group = GroupId::first_attempt(ShardId(0));
     let addresses = NodeAddresses { peer: "a".into(), http: "b".into() };
     let replicas = vec![ReplicaId::new(NodeId(1), 1)];
-    let phase = GroupPhase::Creating;
-    let shards = vec![ShardRecord { group, phase, replicas, slots: vec![], epoch: MapEpoch(1) }];
+    let phase = GroupCreationPhase::Creating;
+    let shards = vec![ShardRecord { group, phase, replicas, slots: vec![], epoch: SlotMapEpoch(1) }];
     let nodes = vec![(NodeId(1), addresses)];
     let first = MetaCommand::Bootstrap(InitialClusterMap { cluster: ClusterId(7), nodes, shards });
-    let active = MetaCommand::Activate { group, epoch: MapEpoch(1) };
+    let active = MetaCommand::Activate { group, epoch: SlotMapEpoch(1) };
     let mut state = ShardStateMachine::default();
     state.apply(&log_entry(16, vec![LogCommand::Meta(first), LogCommand::Meta(active)]));
     state
@@ -118,18 +119,18 @@ fn snapshot_v3_matches_golden_bytes() {
 #[test]
 fn snapshot_v3_with_a_cluster_map_matches_golden_bytes() {
     let mut state = state_with_cluster_map();
-    let decide = |at: u64, decision: MapDecision| {
-        let (at, decision) = (MapEpoch(at), Box::new(decision));
+    let decide = |at: u64, decision: ClusterMapDecision| {
+        let (at, decision) = (SlotMapEpoch(at), Box::new(decision));
         log_entry(17, vec![LogCommand::Meta(MetaCommand::Decide { at, decision })])
     };
     let addresses = NodeAddresses { peer: "c".into(), http: String::new() };
     let request = MembershipRequest::Add { addresses, zone: "z".into() };
-    state.apply(&decide(2, MapDecision::Begin { request, requested_by: "me".into(), history_max: 4 }));
+    state.apply(&decide(2, ClusterMapDecision::Begin { request, requested_by: "me".into(), history_max: 4 }));
     state.apply(&log_entry(17, vec![LogCommand::Meta(MetaCommand::Joined { node: NodeId(2) })]));
     let nodes = vec![NodeId(2), NodeId(1)];
-    state.apply(&decide(4, MapDecision::Place { shard: ShardId(0), nodes }));
-    let operation = OperationId(3);
-    state.apply(&decide(5, MapDecision::End { operation, failed: Some("no".into()) }));
+    state.apply(&decide(4, ClusterMapDecision::Place { shard: ShardId(0), nodes }));
+    let operation = MembershipOperationId(3);
+    state.apply(&decide(5, ClusterMapDecision::End { operation, failed: Some("no".into()) }));
     let golden = unhex(
         "03 0000000000000011 0000000000000000 0000000000000000 0000
          0000000000000006 00000000000000000000000000000007
@@ -160,7 +161,7 @@ fn state_after(commands: &[&str]) -> ShardStateMachine {
     let run = LogCommand::Write(WriteRequest::batch(
         Vec::new(),
         calls,
-        BatchOptions { output_bytes_max: 99, ..Default::default() },
+        BatchExecutionContext { output_bytes_max: 99, ..Default::default() },
     ));
     let mut state = ShardStateMachine::default();
     state.apply(&log_entry(16, vec![own_slots_command(&[(0, 16383)]), run]));
@@ -233,7 +234,7 @@ fn snapshot_v5_has_access_stats() {
     let reads = vec![key_hash(b"ab")];
     let policy = EvictionPolicy::AllKeysLfu;
     let eviction = Some(EvictionDirective { policy, bytes_max: u64::MAX, keys_max: 0, reads, namespace_reads: vec![] });
-    state.apply(&CommandEntry { eviction, ..log_entry(1, vec![]) });
+    state.apply(&CommandBatchLogEntry { eviction, ..log_entry(1, vec![]) });
     let (release, policy, keys) = ("0000 0001", "00", "0000000000000002");
     let uses = "00000000 0000000000000001 00000001";
     let ab = "0000000000000003 00 0002 6162 00 00000003 78797a";
@@ -250,7 +251,7 @@ fn snapshot_v5_has_access_stats() {
 
 #[test]
 fn snapshot_v7_has_s3_fifo_queues() {
-    let (mut keyspace, mut uses) = (small_state().keyspace().clone(), AccessStats::default());
+    let (mut keyspace, mut uses) = (small_state().keyspace().clone(), EvictionAccessStats::default());
     uses.ghosts.add_page([3; PAGE_BYTES]);
     uses.small_queue.push(b"ab");
     keyspace.set_access_stats(uses);
@@ -268,7 +269,7 @@ fn snapshot_v7_has_s3_fifo_queues() {
 }
 
 #[test]
-fn malformed_collections_are_refused() {
+fn snapshot_loader_refuses_malformed_collections() {
     let one = "0000000000000001";
     let key = "0000000000000001 00 0001 68";
     let refused = |parts: &[&str], error: StateLoadError| {
@@ -320,7 +321,7 @@ fn malformed_snapshots_are_refused() {
 }
 
 #[test]
-fn every_truncation_is_detected() {
+fn snapshot_loader_detects_every_truncation() {
     for state in [small_state(), state_with_cluster_map(), state_with_each_type()] {
         let bytes = snapshot_bytes(&state);
         for len in 0..bytes.len() {
@@ -345,7 +346,7 @@ fn large_state() -> ShardStateMachine {
 }
 
 #[test]
-fn all_chunks_but_the_last_are_full() {
+fn all_snapshot_chunks_but_the_last_are_full() {
     let state = large_state();
     let chunks: Vec<Bytes> = state.snapshot_chunks().collect();
     let (last, full) = chunks.split_last().expect("there is a header at least");
@@ -358,7 +359,7 @@ fn all_chunks_but_the_last_are_full() {
 fn large_states_load_from_chunks_of_any_size() {
     let state = large_state();
     for size in [1_000, CHUNK_BYTES, 3 << 20] {
-        let mut loader = StateLoader::default();
+        let mut loader = SnapshotStateLoader::default();
         for piece in snapshot_bytes(&state).chunks(size) {
             loader.feed(piece).expect("the stream is whole");
         }

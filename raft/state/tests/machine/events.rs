@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use steadfast_codec::types::{Key, LogTime, Value};
-use steadfast_state::context::CallContext;
+use steadfast_state::context::CommandLimitsAndSeed;
 use steadfast_state::keyspace::event::{KeyEffect, KeyEvent};
-use steadfast_state::keyspace::{EntryChanges, Keyspace};
-use steadfast_state::machine::{ShardStateMachine, StoredKey};
+use steadfast_state::keyspace::{AppliedKeyChanges, Keyspace};
+use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
 
-fn keys_by_name(state: &ShardStateMachine) -> BTreeMap<&[u8], Option<&StoredKey>> {
+fn keys_by_name(state: &ShardStateMachine) -> BTreeMap<&[u8], Option<&StoredKeyValue>> {
     state.keyspace().iter().filter(|it| !it.is_lease()).map(|it| (it.key(), Some(it))).collect()
 }
 
@@ -30,17 +30,17 @@ pub(super) fn assert_events_explain_diff(before: &ShardStateMachine, events: &[K
 }
 
 #[test]
-fn events_skip_rollbacks_and_report_overwritten_expiry() {
+fn key_events_omit_rollbacks_and_report_expiry_of_overwritten_keys() {
     let key = Key::try_from(bytes::Bytes::from("k")).unwrap();
     let value = Value::try_from(bytes::Bytes::new()).unwrap();
-    let (mut keyspace, mut changes) = (Keyspace::default(), EntryChanges::default());
-    keyspace.begin_write(&mut changes, CallContext::unlogged(0)).put(&key, &value, Some(LogTime(5)));
+    let (mut keyspace, mut changes) = (Keyspace::default(), AppliedKeyChanges::default());
+    keyspace.begin_write(&mut changes, CommandLimitsAndSeed::unlogged(0)).put(&key, &value, Some(LogTime(5)));
     let mut start = keyspace.savepoint(&changes);
     start.undo.save(&keyspace, key.as_bytes());
-    assert!(keyspace.begin_write(&mut changes, CallContext::unlogged(0)).remove(&key));
+    assert!(keyspace.begin_write(&mut changes, CommandLimitsAndSeed::unlogged(0)).remove(&key));
     keyspace.roll_back_to(start, &mut changes);
     keyspace.advance_time(LogTime(9), 0, &mut changes);
-    keyspace.begin_write(&mut changes, CallContext::unlogged(0)).put(&key, &value, None);
+    keyspace.begin_write(&mut changes, CommandLimitsAndSeed::unlogged(0)).put(&key, &value, None);
     let created = |new_deadline| KeyEffect::Put { created: true, new_deadline };
     let effects: Vec<_> = changes.events.iter().map(|event| event.effect).collect();
     assert_eq!(effects, [created(true), KeyEffect::Expired, created(false)]);

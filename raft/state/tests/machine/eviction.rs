@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use steadfast_codec::types::{LogTime, MapEpoch, Slot, TtlMs};
+use steadfast_codec::types::{LogTime, Slot, SlotMapEpoch, TtlMs};
 use steadfast_state::commands::CommandSpec;
 use steadfast_state::entry::call::RedisCall;
 use steadfast_state::entry::eviction::{EvictionDirective, EvictionOrder, EvictionPolicy};
-use steadfast_state::entry::request::{BatchOptions, KeyCommand, WriteRequest};
-use steadfast_state::entry::{CommandEntry, LogCommand};
-use steadfast_state::keyspace::access_stats::{AccessStats, key_hash};
+use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
+use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
+use steadfast_state::keyspace::access_stats::{EvictionAccessStats, key_hash};
 use steadfast_state::machine::ShardStateMachine;
-use steadfast_state::machine::content::StateLoader;
+use steadfast_state::machine::content::SnapshotStateLoader;
 
 use crate::codec::{slot_ranges, test_key, test_value};
 
@@ -29,17 +29,22 @@ fn put_command(number: u64, ttl: Option<u64>) -> LogCommand {
     LogCommand::Write(KeyCommand::Put { key, value, ttl: ttl.map(TtlMs) }.into())
 }
 
-fn evicting_entry(stamp: u64, policy: EvictionPolicy, reads: &[u64], commands: Vec<LogCommand>) -> CommandEntry {
+fn evicting_entry(
+    stamp: u64,
+    policy: EvictionPolicy,
+    reads: &[u64],
+    commands: Vec<LogCommand>,
+) -> CommandBatchLogEntry {
     let reads = reads.iter().map(|number| key_hash(key_name(*number).as_bytes())).collect();
     let eviction = EvictionDirective { policy, bytes_max: BYTES_MAX, keys_max: 1_000, reads, namespace_reads: vec![] };
-    CommandEntry { stamp: LogTime(stamp), expired_max: 10, eviction: Some(eviction), commands }
+    CommandBatchLogEntry { stamp: LogTime(stamp), expired_max: 10, eviction: Some(eviction), commands }
 }
 
 pub(super) fn initial_state() -> ShardStateMachine {
     let mut state = ShardStateMachine::default();
-    let all = LogCommand::OwnSlots { slots: slot_ranges(&[(0, Slot::COUNT - 1)]), epoch: MapEpoch(1) };
+    let all = LogCommand::OwnSlots { slots: slot_ranges(&[(0, Slot::COUNT - 1)]), epoch: SlotMapEpoch(1) };
     let commands = vec![all];
-    state.apply(&CommandEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
+    state.apply(&CommandBatchLogEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands });
     state
 }
 
@@ -48,7 +53,7 @@ fn has_key(state: &ShardStateMachine, number: u64) -> bool {
 }
 
 pub(super) fn snapshot_round_trip(state: &ShardStateMachine) -> ShardStateMachine {
-    let mut loader = StateLoader::default();
+    let mut loader = SnapshotStateLoader::default();
     state.snapshot_chunks().for_each(|chunk| loader.feed(&chunk).expect("it is whole"));
     loader.finish().expect("it is whole")
 }
@@ -150,7 +155,7 @@ fn s3_fifo_does_not_count_a_first_expire_as_an_access() {
     let mut uses_after = |name: &str, arg: &'static str| {
         let (operation, _) = CommandSpec::by_name(name.as_bytes()).expect("it is listed");
         let calls = vec![RedisCall { operation, args: vec!["k".into(), arg.into()] }];
-        let options = BatchOptions { output_bytes_max: 100, visits_max: 100, ..Default::default() };
+        let options = BatchExecutionContext { output_bytes_max: 100, visits_max: 100, ..Default::default() };
         let batch = WriteRequest::batch(Vec::new(), calls, options);
         state.apply(&evicting_entry(2, EvictionPolicy::AllKeysS3Fifo, &[], vec![LogCommand::Write(batch)]));
         state.keyspace().access_stats().estimate(key_hash(b"k"))
@@ -224,8 +229,8 @@ fn eviction_respects_keys_max_and_takes_one_revision() {
 }
 
 #[test]
-fn access_counts_are_approximately_right() {
-    let (mut uses, mut exact) = (AccessStats::default(), BTreeMap::<u32, u8>::new());
+fn approximate_key_access_counts_are_close_to_the_true_ones() {
+    let (mut uses, mut exact) = (EvictionAccessStats::default(), BTreeMap::<u32, u8>::new());
     for number in 0..3_000_u64 {
         for _ in 0..number % 5 {
             let hash = key_hash(key_name(number).as_bytes());

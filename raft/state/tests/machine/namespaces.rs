@@ -9,9 +9,9 @@ use steadfast_state::entry::call::{CallReply, RedisCall};
 use steadfast_state::entry::eviction::{EvictionDirective, EvictionPolicy, EvictionScope};
 use steadfast_state::entry::meta::MetaCommand;
 use steadfast_state::entry::namespace::{NamespaceConfig, NamespaceTable};
-use steadfast_state::entry::reply::{CommandResult, KeyResult, WriteResult};
-use steadfast_state::entry::request::{BatchOptions, KeyCommand, WriteRequest};
-use steadfast_state::entry::{CommandEntry, LogCommand};
+use steadfast_state::entry::reply::{CommandResult, KeyCommandResult, WriteResult};
+use steadfast_state::entry::request::{BatchExecutionContext, KeyCommand, WriteRequest};
+use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
 use steadfast_state::keyspace::access_stats::key_hash;
 use steadfast_state::keyspace::usage::KeyTotals;
 use steadfast_state::machine::ShardStateMachine;
@@ -35,7 +35,7 @@ fn redis_command(line: &str) -> LogCommand {
     let mut words = line.split(' ').map(|arg| Bytes::from(arg.to_owned()));
     let (operation, _) = CommandSpec::by_name(&words.next().unwrap()).unwrap();
     let calls = vec![RedisCall { operation, args: words.collect() }];
-    let options = BatchOptions { output_bytes_max: u32::MAX, visits_max: u32::MAX, ..Default::default() };
+    let options = BatchExecutionContext { output_bytes_max: u32::MAX, visits_max: u32::MAX, ..Default::default() };
     LogCommand::Write(WriteRequest::batch(Vec::new(), calls, options))
 }
 
@@ -43,12 +43,12 @@ fn put_command(name: &str, text: &str) -> LogCommand {
     LogCommand::Write(KeyCommand::Put { key: test_key(name), value: test_value(text), ttl: None }.into())
 }
 
-fn entry_on_full_node(policy: EvictionPolicy, bytes_max: u64, commands: Vec<LogCommand>) -> CommandEntry {
+fn entry_on_full_node(policy: EvictionPolicy, bytes_max: u64, commands: Vec<LogCommand>) -> CommandBatchLogEntry {
     let eviction = Some(EvictionDirective { policy, bytes_max, keys_max: 100, reads: vec![], namespace_reads: vec![] });
-    CommandEntry { stamp: LogTime(1), expired_max: 10, eviction, commands }
+    CommandBatchLogEntry { stamp: LogTime(1), expired_max: 10, eviction, commands }
 }
 
-fn log_entry(commands: Vec<LogCommand>) -> CommandEntry {
+fn log_entry(commands: Vec<LogCommand>) -> CommandBatchLogEntry {
     entry_on_full_node(EvictionPolicy::NoEviction, u64::MAX, commands)
 }
 
@@ -93,9 +93,9 @@ fn replicas_agree_and_evict_only_what_policies_allow() {
             commands.push(set_namespaces_command(step, list.into_iter().skip(random.random_range(0..2))));
         }
         let policy = random_policy(&mut random);
-        let entry = CommandEntry { stamp: LogTime(step), ..entry_on_full_node(policy, 25_000, commands) };
+        let entry = CommandBatchLogEntry { stamp: LogTime(step), ..entry_on_full_node(policy, 25_000, commands) };
         let mut unevicted = steady.clone();
-        let written = unevicted.apply(&CommandEntry { eviction: None, ..entry.clone() }).changes.keys.len();
+        let written = unevicted.apply(&CommandBatchLogEntry { eviction: None, ..entry.clone() }).changes.keys.len();
         let applied = steady.apply(&entry);
         assert_eq!(applied, restarted.apply(&entry), "step {step}");
         let all = steady.namespaces().settings();
@@ -136,7 +136,7 @@ fn quota_over_existing_keys_is_reached_in_bounded_steps() {
 }
 
 #[test]
-fn full_node_finds_the_few_keys_that_are_not_protected() {
+fn eviction_finds_the_few_keys_outside_protected_namespaces() {
     for policy in EvictionPolicy::ALL.into_iter().filter(|it| it.order().is_some()) {
         let mut state = initial_state();
         let default_ttl = Some(TtlMs(5));
@@ -176,7 +176,7 @@ fn each_namespace_keeps_what_its_own_policy_prefers() {
 }
 
 #[test]
-fn write_over_a_limit_changes_nothing() {
+fn write_over_a_namespace_limit_changes_nothing() {
     let (mut state, long) = (initial_state(), "x".repeat(400));
     state.apply(&log_entry(vec![redis_command("RPUSH qlist a b"), put_command("q", "vv"), put_command("vold", &long)]));
     let small_values =
@@ -255,14 +255,14 @@ fn default_ttl_applies_to_created_or_set_keys() {
     }
     assert_eq!(
         apply_command(&mut state, put_command("k", "v")),
-        CommandResult::Write(WriteResult::executed([KeyResult::Stored {
+        CommandResult::Write(WriteResult::executed([KeyCommandResult::Stored {
             created: false,
             deadline: Some(LogTime(51))
         }]))
     );
     assert_eq!(
         apply_command(&mut state, put_command("l", "v")),
-        CommandResult::Write(WriteResult::executed([KeyResult::Stored { created: true, deadline: None }]))
+        CommandResult::Write(WriteResult::executed([KeyCommandResult::Stored { created: true, deadline: None }]))
     );
 }
 
@@ -281,7 +281,7 @@ fn persist_cannot_pin_more_than_a_volatile_quota() {
 }
 
 #[test]
-fn a_group_drains_a_stream_that_is_over_its_quota() {
+fn consumer_group_can_drain_a_stream_that_is_over_its_quota() {
     let mut state = initial_state();
     state.apply(&log_entry(["XADD q 1 f v", "XGROUP CREATE q g 0"].map(redis_command).into()));
     apply_command(&mut state, set_namespaces_command(1, [test_namespace("q", 1, EvictionPolicy::NoEviction)]));

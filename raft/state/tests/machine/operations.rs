@@ -4,15 +4,15 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use steadfast_codec::types::{LogTime, MapEpoch, ReleaseVersion, Slot};
+use steadfast_codec::types::{LogTime, ReleaseVersion, Slot, SlotMapEpoch};
 use steadfast_state::commands::{self, CommandSpec, OPERATIONS};
 use steadfast_state::entry::call::{CallReply, RedisCall};
 use steadfast_state::entry::reply::CommandResult;
-use steadfast_state::entry::request::{BatchOptions, WriteRequest};
-use steadfast_state::entry::{CommandEntry, LogCommand};
+use steadfast_state::entry::request::{BatchExecutionContext, WriteRequest};
+use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
 use steadfast_state::keyspace::accounted_bytes;
-use steadfast_state::machine::content::StateLoader;
-use steadfast_state::machine::{ShardStateMachine, StoredKey};
+use steadfast_state::machine::content::SnapshotStateLoader;
+use steadfast_state::machine::{ShardStateMachine, StoredKeyValue};
 
 use crate::codec::slot_ranges;
 
@@ -95,21 +95,21 @@ fn random_arg(place: &'static str, random: &mut StdRng) -> &'static str {
     choices.choose(random).expect("there are some")
 }
 
-fn random_entry(random: &mut StdRng, stamp: u64, calls: &[RedisCall]) -> CommandEntry {
+fn random_entry(random: &mut StdRng, stamp: u64, calls: &[RedisCall]) -> CommandBatchLogEntry {
     let count = random.random_range(0..4);
     let calls: Vec<_> = (0..count).filter_map(|_| calls.choose(random).cloned()).collect();
     let (output_bytes_max, visits_max) = (random.random_range(0..2 << 20), 1_000);
-    let options = BatchOptions { output_bytes_max, visits_max, seed: random.random(), ..Default::default() };
+    let options = BatchExecutionContext { output_bytes_max, visits_max, seed: random.random(), ..Default::default() };
     // The shard is upgraded on the way.
     let release = if stamp < 20_000 { ReleaseVersion::V0_2 } else { ReleaseVersion::LATEST };
     let is_transaction = release != ReleaseVersion::V0_2 && random.random();
-    let options = BatchOptions { release, is_transaction, ..options };
+    let options = BatchExecutionContext { release, is_transaction, ..options };
     let commands = vec![LogCommand::Write(WriteRequest::batch(Vec::new(), calls, options))];
-    CommandEntry { stamp: LogTime(stamp), expired_max: 2, eviction: None, commands }
+    CommandBatchLogEntry { stamp: LogTime(stamp), expired_max: 2, eviction: None, commands }
 }
 
 pub(super) fn snapshot_round_trip(state: &ShardStateMachine) -> ShardStateMachine {
-    let mut loader = StateLoader::default();
+    let mut loader = SnapshotStateLoader::default();
     state.snapshot_chunks().for_each(|chunk| loader.feed(&chunk).expect("the stream is whole"));
     loader.finish().expect("the stream is whole")
 }
@@ -156,9 +156,9 @@ fn no_operation_overflows_on_extreme_numbers() {
 
 /// Returns a state in which these commands ran for each key, in the place of `_`.
 pub(super) fn state_filled_by(commands: &[&'static str]) -> ShardStateMachine {
-    let all = LogCommand::OwnSlots { slots: slot_ranges(&[(0, Slot::COUNT - 1)]), epoch: MapEpoch(1) };
+    let all = LogCommand::OwnSlots { slots: slot_ranges(&[(0, Slot::COUNT - 1)]), epoch: SlotMapEpoch(1) };
     let mut state = ShardStateMachine::default();
-    state.apply(&CommandEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands: vec![all] });
+    state.apply(&CommandBatchLogEntry { stamp: LogTime(1), expired_max: 0, eviction: None, commands: vec![all] });
     for (key, command) in KEYS.iter().flat_map(|key| commands.iter().map(move |it| (key, it))) {
         let (after, error) = run_call(&state, &call_for_key(command, key));
         assert_eq!(error, "", "{command}");
@@ -178,10 +178,10 @@ pub(super) fn call_for_key(command: &str, key: &str) -> RedisCall {
 /// Returns the state after a call, and the call's error or else an empty text.
 pub(super) fn run_call(state: &ShardStateMachine, call: &RedisCall) -> (ShardStateMachine, String) {
     let (mut state, calls) = (state.clone(), vec![call.clone()]);
-    let options = BatchOptions { output_bytes_max: 1 << 10, visits_max: 100, ..Default::default() };
+    let options = BatchExecutionContext { output_bytes_max: 1 << 10, visits_max: 100, ..Default::default() };
     let batch = WriteRequest::batch(Vec::new(), calls, options);
     let (stamp, commands) = (LogTime(1_800_000_000_000), vec![LogCommand::Write(batch)]);
-    let mut applied = state.apply(&CommandEntry { stamp, expired_max: 0, eviction: None, commands });
+    let mut applied = state.apply(&CommandBatchLogEntry { stamp, expired_max: 0, eviction: None, commands });
     let CommandResult::Write(result) = applied.replies.remove(0).result else { panic!("{call:?} was refused") };
     let outputs = result.into_outputs().expect("nothing is watched");
     (state, if let CallReply::Failed(why) = &outputs[0] { why.to_string() } else { String::new() })
@@ -189,18 +189,18 @@ pub(super) fn run_call(state: &ShardStateMachine, call: &RedisCall) -> (ShardSta
 
 /// Or a value that was fetched would be stored by one replica and refused by another.
 #[test]
-fn a_lease_on_a_missing_key_survives_a_snapshot() {
+fn cache_fill_lease_on_a_missing_key_survives_a_snapshot() {
     let run = |state: &mut ShardStateMachine, stamp: u64| {
         let (operation, _) = CommandSpec::by_name(b"MISSLEASE").expect("it is listed");
         let calls = vec![RedisCall { operation, args: vec!["a".into(), "5000".into()] }];
-        let options = BatchOptions { output_bytes_max: 1_000, visits_max: 1_000, ..Default::default() };
+        let options = BatchExecutionContext { output_bytes_max: 1_000, visits_max: 1_000, ..Default::default() };
         let batch = WriteRequest::batch(Vec::new(), calls, options);
         let commands = vec![LogCommand::Write(batch)];
-        state.apply(&CommandEntry { stamp: LogTime(stamp), expired_max: 2, eviction: None, commands })
+        state.apply(&CommandBatchLogEntry { stamp: LogTime(stamp), expired_max: 2, eviction: None, commands })
     };
     let mut state = state_filled_by(&[]);
     run(&mut state, 1_000);
-    assert!(state.keyspace().iter().any(StoredKey::is_lease));
+    assert!(state.keyspace().iter().any(StoredKeyValue::is_lease));
     let mut restored = snapshot_round_trip(&state);
     assert_eq!(restored, state);
     let (again, there) = (run(&mut state, 2_000), run(&mut restored, 2_000));

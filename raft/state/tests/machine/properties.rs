@@ -5,16 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
-use steadfast_codec::types::{Key, LogTime, MapEpoch, NodeId, Revision, Slot, TtlMs, Value};
+use steadfast_codec::types::{Key, LogTime, NodeId, Revision, Slot, SlotMapEpoch, TtlMs, Value};
 use steadfast_state::entry::eviction::{EvictionDirective, EvictionPolicy};
 use steadfast_state::entry::increment::{IncrementCommand, IncrementError, IncrementResult, IncrementTtlPolicy};
 use steadfast_state::entry::membership::NodeAddresses;
-use steadfast_state::entry::meta::{GroupPhase, InitialClusterMap, MetaCommand, ShardRecord};
-use steadfast_state::entry::reply::{AbortReason, CommandReply, CommandResult, KeyResult, VersionedValue, WriteResult};
-use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, RequestMode, WriteRequest};
-use steadfast_state::entry::{CommandEntry, LogCommand, codec};
+use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, ShardRecord};
+use steadfast_state::entry::reply::{
+    AbortReason, CommandReply, CommandResult, KeyCommandResult, VersionedValue, WriteResult,
+};
+use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, WriteAtomicityMode, WriteRequest};
+use steadfast_state::entry::{CommandBatchLogEntry, LogCommand, codec};
 use steadfast_state::keyspace::KEY_OVERHEAD_BYTES;
-use steadfast_state::machine::content::StateLoader;
+use steadfast_state::machine::content::SnapshotStateLoader;
 use steadfast_state::machine::{MemoryGrowth, ShardStateMachine};
 
 use crate::codec::any::{
@@ -41,7 +43,7 @@ fn any_command() -> impl Strategy<Value = LogCommand> {
         4 => (any_key(), any_condition(0..40_u64))
             .prop_map(|(key, test)| single_command(KeyCommand::Delete(key), test)),
         1 => (owned, 0..9_u64)
-            .prop_map(|(slots, epoch)| LogCommand::OwnSlots { slots, epoch: MapEpoch(epoch) }),
+            .prop_map(|(slots, epoch)| LogCommand::OwnSlots { slots, epoch: SlotMapEpoch(epoch) }),
         2 => any_meta_command().prop_map(LogCommand::Meta),
         5 => (any_increment(any_key(), 1..60_u64), any_condition(0..40_u64))
             .prop_map(|(increment, test)| single_command(KeyCommand::Increment(increment.into()), test)),
@@ -55,22 +57,23 @@ fn any_command() -> impl Strategy<Value = LogCommand> {
 }
 
 /// A log whose stamps mostly go forward, and whose shard soon owns its keys.
-fn any_log() -> impl Strategy<Value = Vec<CommandEntry>> {
+fn any_log() -> impl Strategy<Value = Vec<CommandBatchLogEntry>> {
     let entry = (-20..40_i64, 0..3_u32, vec(any_command(), 0..5));
     vec(entry, 0..60).prop_map(|entries| {
-        let all = LogCommand::OwnSlots { slots: slot_ranges(&[(0, Slot::COUNT - 1)]), epoch: MapEpoch(1) };
+        let all = LogCommand::OwnSlots { slots: slot_ranges(&[(0, Slot::COUNT - 1)]), epoch: SlotMapEpoch(1) };
         let mut stamp = 1_000_u64;
-        let mut log = vec![CommandEntry { stamp: LogTime(stamp), expired_max: 0, eviction: None, commands: vec![all] }];
+        let mut log =
+            vec![CommandBatchLogEntry { stamp: LogTime(stamp), expired_max: 0, eviction: None, commands: vec![all] }];
         for (step, expired_max, commands) in entries {
             stamp = stamp.saturating_add_signed(step);
-            log.push(CommandEntry { stamp: LogTime(stamp), expired_max, eviction: None, commands });
+            log.push(CommandBatchLogEntry { stamp: LogTime(stamp), expired_max, eviction: None, commands });
         }
         log
     })
 }
 
 /// One whose entries also evict.
-fn any_evicting_log() -> impl Strategy<Value = Vec<CommandEntry>> {
+fn any_evicting_log() -> impl Strategy<Value = Vec<CommandBatchLogEntry>> {
     let policy = proptest::sample::select(EvictionPolicy::ALL.to_vec());
     let eviction = (policy, 0..600_u64, 0..4_u32, vec(any::<u32>(), 0..4));
     (any_log(), vec(eviction, 60)).prop_map(|(mut log, evictions)| {
@@ -81,7 +84,7 @@ fn any_evicting_log() -> impl Strategy<Value = Vec<CommandEntry>> {
     })
 }
 
-fn replay_log(log: &[CommandEntry]) -> ShardStateMachine {
+fn replay_log(log: &[CommandBatchLogEntry]) -> ShardStateMachine {
     let mut state = ShardStateMachine::default();
     for entry in log {
         state.apply(entry);
@@ -107,7 +110,7 @@ struct ReferenceStateModel {
 }
 
 impl ReferenceStateModel {
-    fn apply(&mut self, entry: &CommandEntry) -> Vec<CommandReply> {
+    fn apply(&mut self, entry: &CommandBatchLogEntry) -> Vec<CommandReply> {
         self.now = self.now.max(entry.stamp.0);
         let now = self.now;
         self.keys.retain(|_, (_, _, deadline)| deadline.is_none_or(|deadline| now < deadline));
@@ -121,19 +124,19 @@ impl ReferenceStateModel {
     fn execute(&mut self, command: &LogCommand) -> CommandResult {
         match command {
             LogCommand::Write(request) if !self.owns_key(first_key(request)) => {
-                CommandResult::WrongShard { epoch: MapEpoch(self.epoch) }
+                CommandResult::WrongShard { epoch: SlotMapEpoch(self.epoch) }
             }
             LogCommand::Write(request) => CommandResult::Write(self.apply_write(request)),
             LogCommand::OwnSlots { slots, epoch } => {
                 if self.epoch < epoch.0 {
                     (self.owned, self.epoch) = (slots.clone(), epoch.0);
                 }
-                CommandResult::Owned { epoch: MapEpoch(self.epoch) }
+                CommandResult::Owned { epoch: SlotMapEpoch(self.epoch) }
             }
             LogCommand::Meta(command) => {
                 let changed = self.apply_meta_command(command);
                 self.version += u64::from(changed);
-                CommandResult::Meta { version: MapEpoch(self.version), changed }
+                CommandResult::Meta { version: SlotMapEpoch(self.version), changed }
             }
         }
     }
@@ -170,15 +173,15 @@ impl ReferenceStateModel {
     fn apply_write(&mut self, request: &WriteRequest) -> WriteResult {
         let succeeded = request.conditions.iter().all(|condition| self.condition_holds(condition));
         let (steps, read_bytes_max) = match &request.mode {
-            RequestMode::Single if succeeded => (&request.commands[..], 0),
-            RequestMode::Single => {
+            WriteAtomicityMode::Single if succeeded => (&request.commands[..], 0),
+            WriteAtomicityMode::Single => {
                 let current = self.keys.get(first_key(request)).map(|(_, it, _)| Revision(*it));
                 return WriteResult::ConditionFailed { current };
             }
-            RequestMode::Transaction { otherwise, read_bytes_max } => {
+            WriteAtomicityMode::Transaction { otherwise, read_bytes_max } => {
                 (if succeeded { &request.commands[..] } else { &otherwise[..] }, *read_bytes_max)
             }
-            RequestMode::Batch(_) => unreachable!("scripts say what these do"),
+            WriteAtomicityMode::Batch(_) => unreachable!("scripts say what these do"),
         };
         let (keys, applied) = (self.keys.clone(), self.applied);
         let (mut results, mut found_bytes) = (vec![], 0);
@@ -198,14 +201,19 @@ impl ReferenceStateModel {
         }
         let changed = applied < self.applied;
         self.applied = applied + u64::from(changed);
-        let changed = changed && request.mode != RequestMode::Single;
+        let changed = changed && request.mode != WriteAtomicityMode::Single;
         WriteResult::Executed { succeeded, changed, results: results.into() }
     }
 
-    fn run_step(&mut self, step: &KeyCommand, revision: u64, found_bytes: &mut u64) -> Result<KeyResult, AbortReason> {
+    fn run_step(
+        &mut self,
+        step: &KeyCommand,
+        revision: u64,
+        found_bytes: &mut u64,
+    ) -> Result<KeyCommandResult, AbortReason> {
         let key = step.key().expect("it is no call");
         let result = match step {
-            KeyCommand::Get(_) => KeyResult::Found(self.keys.get(key).map(|(value, it, deadline)| {
+            KeyCommand::Get(_) => KeyCommandResult::Found(self.keys.get(key).map(|(value, it, deadline)| {
                 *found_bytes += value.as_bytes().len() as u64;
                 let deadline = deadline.map(LogTime);
                 VersionedValue { value: value.clone(), revision: Revision(*it), deadline }
@@ -215,16 +223,16 @@ impl ReferenceStateModel {
                 let deadline = ttl.map(|ttl| self.now + ttl.0);
                 let before = self.keys.insert(key.clone(), (value.clone(), 0, deadline));
                 let deadline = deadline.map(LogTime);
-                KeyResult::Stored { created: before.is_none(), deadline }
+                KeyCommandResult::Stored { created: before.is_none(), deadline }
             }
             KeyCommand::Delete(_) => {
                 let existed = self.keys.remove(key).is_some();
                 self.applied += u64::from(existed);
-                KeyResult::Deleted { existed }
+                KeyCommandResult::Deleted { existed }
             }
             KeyCommand::Call(_) => unreachable!("scripts say what these do"),
             KeyCommand::Increment(increment) => {
-                KeyResult::Incremented(self.increment(increment).map_err(AbortReason::Increment)?)
+                KeyCommandResult::Incremented(self.increment(increment).map_err(AbortReason::Increment)?)
             }
         };
         if !matches!(step, KeyCommand::Get(_))
@@ -246,7 +254,7 @@ impl ReferenceStateModel {
             MetaCommand::Activate { group, epoch } => {
                 for record in &mut self.shards {
                     if (record.group, record.epoch) == (*group, *epoch) {
-                        record.phase = GroupPhase::Active;
+                        record.phase = GroupCreationPhase::Active;
                     }
                 }
             }
@@ -351,7 +359,7 @@ proptest! {
         piece in 1..200_usize,
     ) {
         let (head, tail) = log.split_at(cut.index(log.len() + 1));
-        let mut loader = StateLoader::default();
+        let mut loader = SnapshotStateLoader::default();
         for bytes in snapshot_bytes(&replay_log(head)).chunks(piece) {
             loader.feed(bytes).expect("the stream is whole");
         }
@@ -401,19 +409,19 @@ proptest! {
     /// The growth checked against the memory limit is what a command then adds, except for a few
     /// digits of an existing number.
     #[test]
-    fn estimated_growth_matches_actual_growth(log in any_log()) {
+    fn estimated_memory_growth_of_a_write_matches_the_actual(log in any_log()) {
         let mut state = ShardStateMachine::default();
         for entry in &log {
-            state.apply(&CommandEntry { commands: vec![], ..entry.clone() });
+            state.apply(&CommandBatchLogEntry { commands: vec![], ..entry.clone() });
             for command in &entry.commands {
                 let (MemoryGrowth { bytes: growth, key_bytes }, before) =
                     (state.estimate_growth(command), state.bytes());
                 prop_assert!(growth <= ShardStateMachine::growth_max(command));
                 prop_assert!(key_bytes <= state.key_bytes_max(command));
                 let commands = vec![command.clone()];
-                state.apply(&CommandEntry { stamp: entry.stamp, expired_max: 0, eviction: None, commands });
+                state.apply(&CommandBatchLogEntry { stamp: entry.stamp, expired_max: 0, eviction: None, commands });
                 let grown = state.bytes().saturating_sub(before);
-                let single = command.as_write_request().filter(|it| it.mode == RequestMode::Single);
+                let single = command.as_write_request().filter(|it| it.mode == WriteAtomicityMode::Single);
                 let counts = single.is_some_and(|it| matches!(it.commands[0], KeyCommand::Increment(_)));
                 let digits = if counts { 19 } else { 0 };
                 prop_assert!((growth..=growth + digits).contains(&grown), "{growth}, not {grown}");
@@ -451,7 +459,7 @@ proptest! {
     }
 
     #[test]
-    fn a_clone_is_unaffected_by_later_writes(log in prop_oneof![any_log(), any_evicting_log()], cut in any::<Index>()) {
+    fn cloned_state_machine_is_unaffected_by_later_writes(log in prop_oneof![any_log(), any_evicting_log()], cut in any::<Index>()) {
         let (head, tail) = log.split_at(cut.index(log.len() + 1));
         let mut state = replay_log(head);
         let view = state.clone();
@@ -467,10 +475,10 @@ proptest! {
         let (mut together, mut apart) = (ShardStateMachine::default(), ShardStateMachine::default());
         for entry in &log {
             let replies = together.apply(entry).replies;
-            apart.apply(&CommandEntry { commands: vec![], ..entry.clone() });
+            apart.apply(&CommandBatchLogEntry { commands: vec![], ..entry.clone() });
             let single = entry.commands.iter().flat_map(|command| {
                 let commands = vec![command.clone()];
-                apart.apply(&CommandEntry { stamp: entry.stamp, expired_max: 0, eviction: None, commands }).replies
+                apart.apply(&CommandBatchLogEntry { stamp: entry.stamp, expired_max: 0, eviction: None, commands }).replies
             });
             prop_assert_eq!(replies, single.collect::<Vec<_>>());
             prop_assert_eq!(&together, &apart);

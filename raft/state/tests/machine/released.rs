@@ -19,8 +19,8 @@ use steadfast_codec::types::{LogTime, ReleaseVersion, Revision};
 use steadfast_codec::{ByteSink, ByteSource, Decode, Encode, limits};
 use steadfast_state::commands;
 use steadfast_state::entry::call::RedisCall;
-use steadfast_state::entry::request::{BatchOptions, Condition, Predicate, RequestMode, WriteRequest};
-use steadfast_state::entry::{CommandEntry, LogCommand, codec};
+use steadfast_state::entry::request::{BatchExecutionContext, Condition, Predicate, WriteAtomicityMode, WriteRequest};
+use steadfast_state::entry::{CommandBatchLogEntry, LogCommand, codec};
 use steadfast_state::machine::{ApplyOutcome, ShardStateMachine};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -36,7 +36,7 @@ fn fixture_path(release: ReleaseVersion) -> PathBuf {
 
 fn result_digest(applied: &ApplyOutcome, state: &ShardStateMachine) -> u64 {
     let mut out = BytesMut::new();
-    let mode = RequestMode::Batch(BatchOptions::default());
+    let mode = WriteAtomicityMode::Batch(BatchExecutionContext::default());
     out.put_len16(applied.replies.len());
     applied.replies.iter().for_each(|reply| out.put_raw(&encode_legacy_reply(reply, &mode)));
     for event in &applied.changes.events {
@@ -61,7 +61,7 @@ fn batch_around_call(call: RedisCall, states: &[ShardStateMachine], random: &mut
     // Some run into the limits of their batch.
     let (output_bytes_max, visits_max) = if random.random_ratio(1, 5) { (70, 1) } else { (4 << 20, 1_000) };
     let (release, seed) = (ReleaseVersion::LATEST, random.random());
-    let options = BatchOptions { release, output_bytes_max, visits_max, seed, ..Default::default() };
+    let options = BatchExecutionContext { release, output_bytes_max, visits_max, seed, ..Default::default() };
     WriteRequest::batch(Vec::new(), calls, options)
 }
 
@@ -72,14 +72,14 @@ fn record_fixture() {
     for (call, step) in logged.step_by(2).zip(0..) {
         let commands = vec![LogCommand::Write(batch_around_call(call, &states, &mut random))];
         let stamp = LogTime(1_800_000_000_000 + 700 * step);
-        let entry = CommandEntry { stamp, expired_max: 2, eviction: None, commands };
+        let entry = CommandBatchLogEntry { stamp, expired_max: 2, eviction: None, commands };
         (codec::encode_entry(&entry), result_digest(&state.apply(&entry), &state)).put(&mut log);
     }
     fs::write(fixture_path(ReleaseVersion::LATEST), log).expect("the folder is writable");
 }
 
 #[test]
-fn released_entries_replay_with_their_results() {
+fn log_entries_of_past_releases_replay_with_the_same_results() {
     if std::env::var_os("STEADFAST_TEST_RECORD").is_some() {
         record_fixture();
     }
@@ -98,7 +98,7 @@ fn released_entries_replay_with_their_results() {
 }
 
 #[test]
-fn a_later_option_is_refused_until_all_nodes_have_it() {
+fn new_command_option_is_refused_until_all_nodes_are_upgraded() {
     let check = |command, release| commands::validate_call(&call_for_key(command, "_"), release).map(drop);
     assert_eq!(check("DELPREFIX a 9", ReleaseVersion::V0_2), Ok(()));
     assert_eq!(check("DELPREFIX a 9 ALL", ReleaseVersion::V0_3), Ok(()));
@@ -107,7 +107,7 @@ fn a_later_option_is_refused_until_all_nodes_have_it() {
 }
 
 #[test]
-fn the_latest_release_is_that_of_the_build() {
+fn latest_release_constant_equals_the_crate_version() {
     assert_eq!(ReleaseVersion::parse(env!("CARGO_PKG_VERSION")), Some(ReleaseVersion::LATEST));
 }
 
@@ -116,7 +116,7 @@ fn the_latest_release_is_that_of_the_build() {
 fn batch_and_snapshot_encodings_of_0_3_are_stable() {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let (release, output_bytes_max) = (ReleaseVersion::V0_3, 99);
-    let options = BatchOptions { release, is_transaction: true, output_bytes_max, ..Default::default() };
+    let options = BatchExecutionContext { release, is_transaction: true, output_bytes_max, ..Default::default() };
     let batch = WriteRequest::batch(Vec::new(), [call_for_key("SET k v", ""), call_for_key("DEL k", "")], options);
     let golden = "400000000063000000000000000000000000000200120002000000016b000000017600250001000000016b00\
         0000030100010000000000000007";
@@ -139,7 +139,7 @@ fn batch_and_snapshot_encodings_of_0_3_are_stable() {
 }
 
 /// Apply reads these, and no entry carries them. To change one, keep the old value for earlier releases: see
-/// `WriteView::release`.
+/// `KeyspaceWriteView::release`.
 #[test]
 fn apply_limits_match_the_released_values() {
     let limits = [limits::KEY_BYTES_MAX, limits::VALUE_BYTES_MAX, limits::SCAN_PAGE_BYTES_MAX];

@@ -34,22 +34,26 @@ use std::path::Path;
 use bytes::Bytes;
 use goldenscript::{ArgumentConsumer, Block, Context, Runner};
 use steadfast_codec::types::{
-    ClusterId, GroupId, LogTime, MapEpoch, NodeId, OperationId, ReleaseVersion, ReplicaId, Revision, ShardId, Slot,
-    TtlMs,
+    ClusterId, GroupId, LogTime, MembershipOperationId, NodeId, ReleaseVersion, ReplicaId, Revision, ShardId, Slot,
+    SlotMapEpoch, TtlMs,
 };
 use steadfast_state::commands::{self, CommandSpec};
 use steadfast_state::entry::call::{CallReply, RedisCall};
 use steadfast_state::entry::increment::{IncrementCommand, IncrementResult, IncrementTtlPolicy};
-use steadfast_state::entry::membership::{MapDecision, MembershipRequest, NodeAddresses, PendingMembershipChange};
-use steadfast_state::entry::meta::{GroupPhase, InitialClusterMap, MetaCommand, ShardRecord};
-use steadfast_state::entry::reply::{CommandReply, CommandResult, KeyResult, VersionedValue, WriteResult};
-use steadfast_state::entry::request::{BatchOptions, Condition, KeyCommand, Predicate, RequestMode, WriteRequest};
-use steadfast_state::entry::{CommandEntry, LogCommand};
-use steadfast_state::machine::meta::{ClusterMap, NodePhase, NodeRecord, OperationRecord};
-use steadfast_state::machine::{NotOwner, ShardStateMachine, StoredKey};
+use steadfast_state::entry::membership::{
+    ClusterMapDecision, MembershipRequest, NodeAddresses, PendingMembershipChange,
+};
+use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, ShardRecord};
+use steadfast_state::entry::reply::{CommandReply, CommandResult, KeyCommandResult, VersionedValue, WriteResult};
+use steadfast_state::entry::request::{
+    BatchExecutionContext, Condition, KeyCommand, Predicate, WriteAtomicityMode, WriteRequest,
+};
+use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
+use steadfast_state::machine::meta::{ClusterMap, MembershipOperationRecord, NodePhase, NodeRecord};
+use steadfast_state::machine::{NotOwner, ShardStateMachine, StoredKeyValue};
 use steadfast_state::values::collection::{Collection, KeyContent};
 use steadfast_state::values::map::FieldPair;
-use steadfast_state::values::sequence::ItemRef;
+use steadfast_state::values::sequence::SequenceItemRef;
 use steadfast_state::values::zset::ScoredMember;
 
 use crate::codec::any::single_command;
@@ -98,7 +102,7 @@ scripts! {
 }
 
 #[test]
-fn every_golden_script_is_run() {
+fn golden_script_list_names_every_file_in_its_directory() {
     let files = std::fs::read_dir(DIRECTORY).expect("the directory is there");
     let mut names: Vec<_> = files.map(|file| file.expect("a file").file_name()).collect();
     names.sort();
@@ -109,7 +113,7 @@ fn every_golden_script_is_run() {
 struct GoldenScriptRunner {
     state: ShardStateMachine,
     /// The entry that the commands of this block make up.
-    open: Option<CommandEntry>,
+    open: Option<CommandBatchLogEntry>,
 }
 
 impl Runner for GoldenScriptRunner {
@@ -143,10 +147,10 @@ impl Runner for GoldenScriptRunner {
 }
 
 impl GoldenScriptRunner {
-    fn parse_entry(&self, args: &mut ArgumentConsumer<'_>) -> Result<CommandEntry, Box<dyn Error>> {
+    fn parse_entry(&self, args: &mut ArgumentConsumer<'_>) -> Result<CommandBatchLogEntry, Box<dyn Error>> {
         let stamp = args.take_key("at").map(str::parse).transpose()?;
         let expired_max = args.take_key("expired_max").map(str::parse).transpose()?;
-        Ok(CommandEntry {
+        Ok(CommandBatchLogEntry {
             stamp: stamp.map_or(self.state.now(), LogTime),
             expired_max: expired_max.unwrap_or(10),
             eviction: None,
@@ -168,7 +172,7 @@ impl GoldenScriptRunner {
         Ok(self.apply_and_format(&entry))
     }
 
-    fn apply_and_format(&mut self, entry: &CommandEntry) -> String {
+    fn apply_and_format(&mut self, entry: &CommandBatchLogEntry) -> String {
         if !entry.commands.iter().any(LogCommand::has_scripts) {
             let replies = self.state.apply(entry).replies;
             return replies.iter().zip(&entry.commands).map(|(it, of)| format_reply(it, of)).collect();
@@ -192,15 +196,21 @@ impl GoldenScriptRunner {
             return Ok(format!("refused: {failure}"));
         }
         if spec.is_write() {
-            let options = BatchOptions { output_bytes_max: 64, visits_max: 16, ..Default::default() };
+            let options = BatchExecutionContext { output_bytes_max: 64, visits_max: 16, ..Default::default() };
             return self.queue_or_apply(LogCommand::Write(WriteRequest::batch(Vec::new(), [call], options)), args);
         }
         let now = args.take_key("at").map_or(Ok(self.state.now().0), str::parse)?;
-        Ok(match self.state.run_reads(&[call], LogTime(now), steadfast_state::context::CallContext::unlogged(0)) {
-            Ok(Ok(outputs)) => outputs.iter().map(format_call_reply).collect(),
-            Ok(Err(due)) => format!("due at {due}"),
-            Err(NotOwner { epoch }) => format!("not the owner, epoch={epoch}"),
-        })
+        Ok(
+            match self.state.run_reads(
+                &[call],
+                LogTime(now),
+                steadfast_state::context::CommandLimitsAndSeed::unlogged(0),
+            ) {
+                Ok(Ok(outputs)) => outputs.iter().map(format_call_reply).collect(),
+                Ok(Err(due)) => format!("due at {due}"),
+                Err(NotOwner { epoch }) => format!("not the owner, epoch={epoch}"),
+            },
+        )
     }
 
     fn run_get(&self, args: &mut ArgumentConsumer<'_>) -> Result<String, Box<dyn Error>> {
@@ -266,14 +276,14 @@ fn parse_command(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<LogComma
                 "none" => vec![],
                 list => slot_ranges(&list.split(',').map(parse_slot_range).collect::<Result<Vec<_>, _>>()?),
             },
-            epoch: MapEpoch(args.take_key("epoch").ok_or("epoch is missing")?.parse()?),
+            epoch: SlotMapEpoch(args.take_key("epoch").ok_or("epoch is missing")?.parse()?),
         },
         "activate" => LogCommand::Meta(MetaCommand::Activate {
             group: GroupId {
                 shard: ShardId(next("shard")?.parse()?),
                 attempt: args.take_key("attempt").ok_or("attempt is missing")?.parse()?,
             },
-            epoch: MapEpoch(args.take_key("epoch").ok_or("epoch is missing")?.parse()?),
+            epoch: SlotMapEpoch(args.take_key("epoch").ok_or("epoch is missing")?.parse()?),
         }),
         "announce" => LogCommand::Meta(MetaCommand::Announce {
             node: NodeId(next("node")?.parse()?),
@@ -295,14 +305,17 @@ fn parse_membership(name: &str, args: &mut ArgumentConsumer<'_>) -> Result<MetaC
             completed: next()? == "made",
         },
         _decide => {
-            let (at, what) = (MapEpoch(next()?.parse()?), next()?);
+            let (at, what) = (SlotMapEpoch(next()?.parse()?), next()?);
             let decision = Box::new(parse_decision(what, &mut words)?);
             MetaCommand::Decide { at, decision }
         }
     })
 }
 
-fn parse_decision<'a>(what: &str, args: &mut impl Iterator<Item = &'a str>) -> Result<MapDecision, Box<dyn Error>> {
+fn parse_decision<'a>(
+    what: &str,
+    args: &mut impl Iterator<Item = &'a str>,
+) -> Result<ClusterMapDecision, Box<dyn Error>> {
     let mut next = || args.next().ok_or("a word is missing");
     let addresses = |peer: &str| NodeAddresses { peer: peer.to_owned(), http: String::new() };
     let request = match what {
@@ -319,17 +332,17 @@ fn parse_decision<'a>(what: &str, args: &mut impl Iterator<Item = &'a str>) -> R
         "place" => {
             let shard = ShardId(next()?.parse()?);
             let nodes = args.map(parse_node_id).collect::<Result<_, _>>()?;
-            return Ok(MapDecision::Place { shard, nodes });
+            return Ok(ClusterMapDecision::Place { shard, nodes });
         }
-        "take-back" => return Ok(MapDecision::RollBack { shard: ShardId(next()?.parse()?) }),
-        "forget" => return Ok(MapDecision::RemoveNode { node: parse_node_id(next()?)? }),
+        "take-back" => return Ok(ClusterMapDecision::RollBack { shard: ShardId(next()?.parse()?) }),
+        "forget" => return Ok(ClusterMapDecision::RemoveNode { node: parse_node_id(next()?)? }),
         "end" => {
-            let operation = OperationId(next()?.parse()?);
-            return Ok(MapDecision::End { operation, failed: args.next().map(str::to_owned) });
+            let operation = MembershipOperationId(next()?.parse()?);
+            return Ok(ClusterMapDecision::End { operation, failed: args.next().map(str::to_owned) });
         }
         other => return Err(format!("unknown decision {other}").into()),
     };
-    Ok(MapDecision::Begin { request, requested_by: "a script".into(), history_max: 2 })
+    Ok(ClusterMapDecision::Begin { request, requested_by: "a script".into(), history_max: 2 })
 }
 
 fn parse_node_id(text: &str) -> Result<NodeId, Box<dyn Error>> {
@@ -399,18 +412,18 @@ fn parse_transaction(args: &mut ArgumentConsumer<'_>) -> Result<WriteRequest, Bo
     Ok(WriteRequest::transaction(conditions, then, otherwise, found_bytes_max))
 }
 
-fn format_step(result: &KeyResult) -> String {
+fn format_step(result: &KeyCommandResult) -> String {
     match result {
-        KeyResult::Found(None) => "none".into(),
-        KeyResult::Found(Some(VersionedValue { value, revision, deadline })) => {
+        KeyCommandResult::Found(None) => "none".into(),
+        KeyCommandResult::Found(Some(VersionedValue { value, revision, deadline })) => {
             format!("{value:?} @{revision}{}", format_deadline(*deadline))
         }
-        KeyResult::Stored { created: true, .. } => "created".into(),
-        KeyResult::Stored { created: false, .. } => "replaced".into(),
-        KeyResult::Deleted { existed: true } => "deleted".into(),
-        KeyResult::Deleted { existed: false } => "nothing to delete".into(),
-        KeyResult::Incremented(counted) => format!("counted {}", counted.value),
-        KeyResult::Output(output) => format_call_reply(output),
+        KeyCommandResult::Stored { created: true, .. } => "created".into(),
+        KeyCommandResult::Stored { created: false, .. } => "replaced".into(),
+        KeyCommandResult::Deleted { existed: true } => "deleted".into(),
+        KeyCommandResult::Deleted { existed: false } => "nothing to delete".into(),
+        KeyCommandResult::Incremented(counted) => format!("counted {}", counted.value),
+        KeyCommandResult::Output(output) => format_call_reply(output),
     }
 }
 
@@ -452,7 +465,7 @@ fn parse_condition(args: &mut ArgumentConsumer<'_>) -> Result<Option<Predicate>,
     })
 }
 
-fn format_stored(name: &str, stored: &StoredKey) -> String {
+fn format_stored(name: &str, stored: &StoredKeyValue) -> String {
     let held = match stored.content() {
         KeyContent::Value(value) => format!("{value:?}"),
         KeyContent::Collection(collection) => {
@@ -463,8 +476,8 @@ fn format_stored(name: &str, stored: &StoredKey) -> String {
     format!("{name}={held} @{}{}", stored.revision(), format_deadline(stored.deadline()))
 }
 
-fn format_item(collection: &Collection, entry: ItemRef<'_>) -> String {
-    let text = |item: ItemRef<'_>| item.bytes().escape_ascii().to_string();
+fn format_item(collection: &Collection, entry: SequenceItemRef<'_>) -> String {
+    let text = |item: SequenceItemRef<'_>| item.bytes().escape_ascii().to_string();
     match collection {
         Collection::List(_) | Collection::Stream(_) | Collection::Bloom(_) => text(entry),
         Collection::Hash(hash) => {
@@ -496,27 +509,27 @@ fn format_reply(reply: &CommandReply, command: &LogCommand) -> String {
     format!("{result} (applied={applied} now={log_time})\n")
 }
 
-fn format_result(result: &WriteResult, mode: &RequestMode) -> String {
+fn format_result(result: &WriteResult, mode: &WriteAtomicityMode) -> String {
     let list = |succeeded: &bool| if *succeeded { "then" } else { "else" };
     match (result, mode) {
         (WriteResult::ConditionFailed { current: Some(revision) }, _) => {
             format!("refused, the key is @{revision}")
         }
         (WriteResult::ConditionFailed { current: None }, _) => "refused, no such key".into(),
-        (WriteResult::Aborted { reason, .. }, RequestMode::Single) => {
+        (WriteResult::Aborted { reason, .. }, WriteAtomicityMode::Single) => {
             format!("not counted: {reason}")
         }
         (WriteResult::Aborted { succeeded, index, reason }, _) => {
             format!("aborted at {}[{index}]: {reason}", list(succeeded))
         }
-        (WriteResult::Executed { succeeded, changed, results }, RequestMode::Transaction { .. }) => {
+        (WriteResult::Executed { succeeded, changed, results }, WriteAtomicityMode::Transaction { .. }) => {
             let changed = if *changed { ", changed" } else { "" };
             let results: Vec<_> = results.iter().map(format_step).collect();
             format!("{}{changed} [{}]", list(succeeded), results.join(", "))
         }
         (WriteResult::Executed { results, .. }, _) => match &results[..] {
-            [stored @ KeyResult::Stored { deadline, .. }] => format_step(stored) + &format_deadline(*deadline),
-            [KeyResult::Incremented(IncrementResult { value, created, deadline })] => {
+            [stored @ KeyCommandResult::Stored { deadline, .. }] => format_step(stored) + &format_deadline(*deadline),
+            [KeyCommandResult::Incremented(IncrementResult { value, created, deadline })] => {
                 let what = if *created { "created" } else { "counted" };
                 format!("{what} {value}{}", format_deadline(*deadline))
             }
@@ -532,10 +545,10 @@ fn parse_bootstrap(args: &mut ArgumentConsumer<'_>) -> Result<InitialClusterMap,
     let nodes: Vec<_> = (1..).map(NodeId).zip(peers.map(addresses)).collect();
     let shards = (0..3).map(|shard| ShardRecord {
         group: GroupId::first_attempt(ShardId(shard)),
-        phase: GroupPhase::Creating,
+        phase: GroupCreationPhase::Creating,
         replicas: nodes.iter().map(|(node, _)| ReplicaId::new(*node, 1)).collect(),
         slots: vec![],
-        epoch: MapEpoch(1),
+        epoch: SlotMapEpoch(1),
     });
     Ok(InitialClusterMap { cluster, shards: shards.collect(), nodes })
 }
@@ -561,7 +574,7 @@ fn format_cluster_map(meta: &ClusterMap) -> String {
         writeln!(out, "{shard} change {number} to {}{back}", replicas.join(" ")).expect("a string");
     }
     for (id, operation) in meta.operations() {
-        let OperationRecord { request, node, ended, changes_made, .. } = operation;
+        let MembershipOperationRecord { request, node, ended, changes_made, .. } = operation;
         writeln!(out, "operation {id} {request:?} node={node:?} made={changes_made} {ended:?}").expect("a string");
     }
     out

@@ -3,10 +3,10 @@
 use steadfast_codec::types::{Key, LogTime, ReleaseVersion, Revision};
 use steadfast_state::entry::call::{CallReply, RedisCall};
 use steadfast_state::entry::reply::CommandResult;
-use steadfast_state::entry::request::{BatchOptions, Condition, KeyCommand, Predicate, WriteRequest};
-use steadfast_state::entry::{CommandEntry, LogCommand};
+use steadfast_state::entry::request::{BatchExecutionContext, Condition, KeyCommand, Predicate, WriteRequest};
+use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
 use steadfast_state::limit;
-use steadfast_state::machine::{ApplyOutcome, ShardStateMachine, StoredKey};
+use steadfast_state::machine::{ApplyOutcome, ShardStateMachine, StoredKeyValue};
 
 use super::operations::{call_for_key, snapshot_round_trip, state_filled_by};
 
@@ -14,11 +14,14 @@ use super::operations::{call_for_key, snapshot_round_trip, state_filled_by};
 pub(super) fn parse_batch(commands: &str) -> WriteRequest {
     let calls = commands.split(" | ").map(|command| call_for_key(command, "_"));
     let (release, output_bytes_max, visits_max) = (ReleaseVersion::V0_3, 200, 10);
-    let options = BatchOptions { release, output_bytes_max, visits_max, ..Default::default() };
+    let options = BatchExecutionContext { release, output_bytes_max, visits_max, ..Default::default() };
     WriteRequest::batch(Vec::new(), calls, options)
 }
 
-pub(super) fn with_batch_options(mut batch: WriteRequest, change: impl FnOnce(&mut BatchOptions)) -> WriteRequest {
+pub(super) fn with_batch_options(
+    mut batch: WriteRequest,
+    change: impl FnOnce(&mut BatchExecutionContext),
+) -> WriteRequest {
     change(batch.batch_options_mut().expect("it is a batch"));
     batch
 }
@@ -27,9 +30,9 @@ fn mark_as_transaction(batch: WriteRequest) -> WriteRequest {
     with_batch_options(batch, |options| options.is_transaction = true)
 }
 
-pub(super) fn batch_entry(state: &ShardStateMachine, batch: WriteRequest) -> CommandEntry {
+pub(super) fn batch_entry(state: &ShardStateMachine, batch: WriteRequest) -> CommandBatchLogEntry {
     let commands = vec![LogCommand::Write(batch)];
-    CommandEntry { stamp: state.now(), expired_max: 0, eviction: None, commands }
+    CommandBatchLogEntry { stamp: state.now(), expired_max: 0, eviction: None, commands }
 }
 
 /// Applies a batch as a leader does, and returns its replies and changes.
@@ -141,19 +144,19 @@ fn exec_runs_after_watch(before: &str, between: &str, expired_max: u32) -> bool 
     let mut state = state_filled_by(&[]);
     apply_batch(&mut state, parse_batch(before));
     let key = Key::try_from(bytes::Bytes::from("k")).unwrap();
-    let revision = state.get(&key).unwrap().map_or(Revision(0), StoredKey::revision);
+    let revision = state.get(&key).unwrap().map_or(Revision(0), StoredKeyValue::revision);
     let predicate = Predicate::Unchanged { revision, since: Some(state.revision()) };
     let conditions = vec![Condition { key, predicate }];
     apply_batch(&mut state, parse_batch(between));
     let stamp = LogTime(state.now().0 + 100);
-    state.apply(&CommandEntry { stamp, expired_max, eviction: None, commands: Vec::new() });
+    state.apply(&CommandBatchLogEntry { stamp, expired_max, eviction: None, commands: Vec::new() });
     let mut restored = snapshot_round_trip(&state);
     assert_eq!(restored, state);
     apply_batch(&mut restored, WriteRequest { conditions, ..parse_batch("SET k 2") }).0.is_some()
 }
 
 #[test]
-fn watch_sees_every_change_of_its_key() {
+fn redis_watch_aborts_exec_on_every_change_of_its_key() {
     let fields = "HSET k a 1 b 2 | HPEXPIRE k 50 FIELDS 1 a";
     for (before, between) in [
         ("SET a 1", "SET k 1 | DEL k"),
@@ -171,7 +174,7 @@ fn watch_sees_every_change_of_its_key() {
 }
 
 #[test]
-fn watch_ignores_other_keys_and_earlier_changes() {
+fn redis_watch_ignores_other_keys_and_earlier_changes() {
     for (before, between) in [
         ("SET k 1 | DEL k", "SET a 1 | DEL a | DEL k"),
         ("SET k 1", "SET a 1 PX 50"),

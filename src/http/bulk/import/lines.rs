@@ -16,7 +16,7 @@ use steadfast_raft::node::api::{RequestError, RequestRefusal, ValueType};
 use steadfast_raft::service::Node;
 use steadfast_state::commands::number::parse_float;
 use steadfast_state::entry::call::{CallReply, RedisCall};
-use steadfast_state::entry::request::{BatchOptions, Condition, Predicate, WriteRequest};
+use steadfast_state::entry::request::{BatchExecutionContext, Condition, Predicate, WriteRequest};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -329,7 +329,7 @@ impl ImportItems {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ImportDestination<'a> {
+pub(super) struct ImportTargetKey<'a> {
     pub(super) key: &'a Key,
     /// Whether the items are appended to the existing ones.
     pub(super) appends: bool,
@@ -365,18 +365,18 @@ fn check_replies(outputs: &[CallReply]) -> Result<(), ImportStoreError> {
 /// Stores a collection, a command at a time.
 pub(super) async fn store_collection(
     node: &Node,
-    place: ImportDestination<'_>,
+    place: ImportTargetKey<'_>,
     items: &[ImportItems],
     deadline: Instant,
 ) -> Result<ImportLineOutcome, ImportStoreError> {
-    let ImportDestination { key, appends, if_absent, expiry } = place;
+    let ImportTargetKey { key, appends, if_absent, expiry } = place;
     let word = || Bytes::copy_from_slice(key.as_bytes());
     let parse = |name: &[u8], words| node.parse_call(name, words).expect("these words are its own");
     // Revision 0 stands for a missing key.
     let batch = |revision: Option<Revision>, calls: Vec<RedisCall>| {
         let predicate = revision.map(|revision| Predicate::Unchanged { revision, since: None });
         let condition = predicate.map(|predicate| Condition { key: key.clone(), predicate });
-        WriteRequest::batch(Vec::from_iter(condition), calls, BatchOptions::default())
+        WriteRequest::batch(Vec::from_iter(condition), calls, BatchExecutionContext::default())
     };
     let mut in_part = appends;
     // All earlier fields of a hash may have expired, while later ones live.

@@ -25,8 +25,8 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use self::lines::{
-    ImportContent, ImportDestination, ImportExpiry, ImportItems, ImportLine, ImportLineOutcome, ImportLineReader,
-    ImportRecord, ImportStoreError, back_off, bad_line_error,
+    ImportContent, ImportExpiry, ImportItems, ImportLine, ImportLineOutcome, ImportLineReader, ImportRecord,
+    ImportStoreError, ImportTargetKey, back_off, bad_line_error,
 };
 use crate::http::problem::{ErrorCode, ReadOrWrite, request_error_to_problem};
 use crate::http::query::{QueryParam, QueryParams};
@@ -91,7 +91,7 @@ struct OpenImportCollection {
 
 /// Lines that are executed together.
 #[derive(Debug, Default)]
-struct ImportWindow {
+struct ImportLineBatch {
     /// What to store, by key.
     puts: BTreeMap<Key, ImportKeyWrite>,
     count: usize,
@@ -166,7 +166,7 @@ const FIRST_LINE_MAX: u64 = 1 << 47;
 impl ImportJob<'_> {
     async fn run(&mut self, mut lines: ImportLineReader, mut draining: DrainSignal) -> Result<(), Box<Problem>> {
         loop {
-            let mut window = ImportWindow { last_line: self.lines_read, ..ImportWindow::default() };
+            let mut window = ImportLineBatch { last_line: self.lines_read, ..ImportLineBatch::default() };
             let filled = tokio::select! {
                 biased;
                 // What it has read and not written is not imported.
@@ -189,7 +189,7 @@ impl ImportJob<'_> {
     /// Reads lines until the window is full, or there are no more.
     async fn fill_window(
         &mut self,
-        window: &mut ImportWindow,
+        window: &mut ImportLineBatch,
         lines: &mut ImportLineReader,
     ) -> Result<bool, Box<Problem>> {
         let mut closes = None;
@@ -262,7 +262,7 @@ impl ImportJob<'_> {
         }
     }
 
-    async fn write_window(&mut self, window: ImportWindow) -> Result<(), Box<Problem>> {
+    async fn write_window(&mut self, window: ImportLineBatch) -> Result<(), Box<Problem>> {
         let deadline = Instant::now() + self.params.timeout;
         let (node, if_absent) = (self.node, self.params.if_absent);
         let writes = window.puts.into_values().map(|latest| async move {
@@ -358,7 +358,7 @@ fn add_import_progress(problem: Problem, done: &ImportAnswer) -> Box<Problem> {
     Box::new(Problem { outcome: problem.outcome, leader: problem.leader, ..*stopped })
 }
 
-impl ImportWindow {
+impl ImportLineBatch {
     /// Adds a put. Of several lines for one key, keeps the one that would win if they ran in order.
     fn add_record(&mut self, put: ImportRecord, line: u64, if_absent: bool, now_ms: u64) {
         let expiry = |put: &ImportRecord| put.expiry.remaining_ttl(now_ms).is_ok();
@@ -421,7 +421,7 @@ async fn store_key(
     let value = match content {
         ImportContent::Value(value) => value,
         ImportContent::Items(items) => {
-            let place = ImportDestination { key, appends: *more, if_absent, expiry: *expiry };
+            let place = ImportTargetKey { key, appends: *more, if_absent, expiry: *expiry };
             return lines::store_collection(node, place, items, deadline).await;
         }
     };
@@ -457,7 +457,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn items_rejected_by_their_key_stop_the_import() {
+    fn import_stops_at_items_that_do_not_fit_the_existing_key() {
         crate::resp::tests::with_node(1, async |node| {
             let phase = tokio::sync::watch::Sender::default();
             let send = async |target: &str, line: &'static str| {
@@ -495,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn an_import_line_is_one_key_or_one_control_record() {
+    fn import_line_parses_as_one_key_or_one_control_record() {
         let text = parse_record(r#"{"key": "a", "value": "1"}"#);
         assert_eq!((text.key.as_bytes(), record_value(&text)), (&b"a"[..], &b"1"[..]));
         assert_eq!(text.expiry, ImportExpiry::Never);
@@ -542,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn expiry_is_kept_and_a_past_one_is_reported() {
+    fn import_converts_expiry_to_a_ttl_and_flags_a_past_one() {
         assert_eq!(ImportExpiry::At(900).remaining_ttl(899), Ok(Some(TtlMs(1))));
         assert_eq!(ImportExpiry::At(900).remaining_ttl(900), Err(()));
         assert_eq!(ImportExpiry::After(TtlMs(7)).remaining_ttl(900), Ok(Some(TtlMs(7))));
@@ -571,7 +571,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn lines_are_reassembled_from_any_chunks() {
+    async fn import_lines_are_reassembled_from_any_chunks() {
         let chunks = ["a", "b\n\nc", "d\ne"].map(|chunk| Ok::<_, std::io::Error>(Bytes::from(chunk)));
         let mut lines = ImportLineReader::new(Body::from_stream(stream::iter(chunks)), Semaphore::new(1).into());
         let deadline = Instant::now() + Duration::from_secs(1);
@@ -619,7 +619,7 @@ mod tests {
         };
         let gone = ImportExpiry::At(900);
         let take = |if_absent, puts: Vec<ImportRecord>| {
-            let mut window = ImportWindow::default();
+            let mut window = ImportLineBatch::default();
             for (put, line) in puts.into_iter().zip(5..) {
                 window.add_record(put, line, if_absent, 1_000);
             }
@@ -661,7 +661,7 @@ mod tests {
 
     /// A collection of several lines is one key, also where a window ends among them.
     #[test]
-    fn items_of_several_lines_form_one_collection() {
+    fn import_joins_items_of_several_lines_into_one_collection() {
         let ImportLine::Put(first) = parse_line(br#"{"key": "a", "type": "set", "items": ["1"]}"#).expect("it is read")
         else {
             panic!("it is a key")
@@ -672,12 +672,12 @@ mod tests {
             (key, items)
         };
         let last = |result| OpenImportCollection { key: more().0, expiry: ImportExpiry::Never, result };
-        let items = |window: &ImportWindow| {
+        let items = |window: &ImportLineBatch| {
             let latest = window.puts.values().next()?;
             let ImportContent::Items(items) = &latest.put.content else { panic!("these are items") };
             Some((items.len(), latest.more, latest.last_line))
         };
-        let mut window = ImportWindow::default();
+        let mut window = ImportLineBatch::default();
         window.add_record(first.clone(), 5, false, 1_000);
         window.add_more_items(last(None), more().1, 6);
         assert_eq!(items(&window), Some((2, false, 6)));
@@ -686,7 +686,7 @@ mod tests {
         window.add_more_items(last(None), more().1, 8);
         assert_eq!(items(&window), Some((2, false, 8)));
 
-        let mut next = ImportWindow::default();
+        let mut next = ImportLineBatch::default();
         next.add_more_items(last(Some(ImportLineOutcome::Kept)), more().1, 6);
         assert_eq!(items(&next), None, "it stays as it was");
         next.add_more_items(last(Some(ImportLineOutcome::Stored)), more().1, 7);

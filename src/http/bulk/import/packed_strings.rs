@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn items_are_strings_integers_or_encoded_bytes() {
+    fn import_items_parse_from_strings_integers_or_base64() {
         let text = r#"["a\n", "", -7, 8, {"base64url": "_w"}]"#;
         let words: PackedStrings = serde_json::from_str(text).unwrap();
         assert_eq!(Vec::from_iter(words.iter()), [&b"a\n"[..], b"", b"-7", b"8", b"\xff"]);

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::io;
 
 use steadfast_rdb::{
-    CollectionKind, RdbItem, RdbPendingEntry, RdbScore, RdbStreamId, StreamCounters, malformed_collection_error,
+    CollectionKind, RdbCollectionItem, RdbPendingEntry, RdbScore, RdbStreamId, RdbStreamMetadata,
+    malformed_collection_error,
 };
 
 use super::key::RedisValue;
@@ -41,7 +42,7 @@ pub(super) struct RdbCollectionConverter {
     line_end: u64,
     /// Why it cannot be imported. The rest is still read, to find the next key.
     skip_reason: Option<String>,
-    counters: Option<StreamCounters>,
+    counters: Option<RdbStreamMetadata>,
     /// Groups and consumers are numbered together: the last number, and that of the last group.
     serial: u64,
     group: u64,
@@ -61,30 +62,30 @@ impl RdbCollectionConverter {
         Self { type_name, ..Self::default() }
     }
 
-    pub(super) fn add(&mut self, item: RdbItem) -> io::Result<()> {
+    pub(super) fn add(&mut self, item: RdbCollectionItem) -> io::Result<()> {
         match item {
-            RdbItem::Element(element) => self.push_item(&[element], 0),
-            RdbItem::Field { name, value, expires_at_ms } => self.push_item(&[name, value], expires_at_ms),
-            RdbItem::Member { name, score } => self.push_item(&[name, format_score(score)?], 0),
-            RdbItem::StreamEntry { id, fields } => self.push_record(RECORD_ENTRY, &id, &fields, &[]),
-            RdbItem::Counters(counters) => self.counters = Some(counters),
-            RdbItem::Group { name, last_id: [ms, sequence], entries_read, pending } => {
+            RdbCollectionItem::Element(element) => self.push_item(&[element], 0),
+            RdbCollectionItem::Field { name, value, expires_at_ms } => self.push_item(&[name, value], expires_at_ms),
+            RdbCollectionItem::Member { name, score } => self.push_item(&[name, format_score(score)?], 0),
+            RdbCollectionItem::StreamEntry { id, fields } => self.push_record(RECORD_ENTRY, &id, &fields, &[]),
+            RdbCollectionItem::Counters(counters) => self.counters = Some(counters),
+            RdbCollectionItem::Group { name, last_id: [ms, sequence], entries_read, pending } => {
                 self.group = self.allocate_serial(&name);
                 self.unclaimed_pending = pending.into_iter().map(|delivery| (delivery.id, delivery)).collect();
                 // All ones means unknown in both formats.
                 let numbers = [self.group, ms, sequence, entries_read.unwrap_or(u64::MAX)];
                 self.push_record(RECORD_GROUP, &[], &[name], &numbers);
             }
-            RdbItem::Consumer { name, seen_at_ms } => {
+            RdbCollectionItem::Consumer { name, seen_at_ms } => {
                 let consumer = self.allocate_serial(&name);
                 self.push_record(RECORD_CONSUMER, &[self.group], &[name], &[consumer, seen_at_ms]);
             }
-            RdbItem::ConsumerPending(id) => {
+            RdbCollectionItem::ConsumerPending(id) => {
                 let delivery = self.unclaimed_pending.remove(&id).ok_or_else(malformed_collection_error)?;
                 let numbers = [self.serial, delivery.delivered_at_ms, delivery.count];
                 self.push_record(RECORD_PENDING, &[self.group, id[0], id[1]], &[], &numbers);
             }
-            RdbItem::Oversized => self.mark_item_oversized(),
+            RdbCollectionItem::Oversized => self.mark_item_oversized(),
         }
         Ok(())
     }

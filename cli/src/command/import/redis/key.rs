@@ -4,10 +4,10 @@ use steadfast_rdb::LengthLimitedString;
 
 use crate::api::bulk::Line;
 use crate::api::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::output::skipped::SkippedKeys;
+use crate::output::skipped::SkippedImportKeys;
 
 #[derive(Debug)]
-pub(super) struct RedisKey {
+pub(super) struct ImportedRedisEntry {
     pub(super) name: LengthLimitedString,
     pub(super) value: RedisValue,
     pub(super) expiry: RedisExpiry,
@@ -35,9 +35,9 @@ impl RedisValue {
     }
 }
 
-impl RedisKey {
+impl ImportedRedisEntry {
     /// Returns the import lines, or counts the key as skipped.
-    pub(super) fn into_lines(self, skipped: &mut SkippedKeys) -> Option<Vec<Line>> {
+    pub(super) fn into_lines(self, skipped: &mut SkippedImportKeys) -> Option<Vec<Line>> {
         let lines = build_import_lines(&self.name, self.value, self.expiry);
         lines.map_err(|why| skipped.add(&why, &self.name.head)).ok()
     }

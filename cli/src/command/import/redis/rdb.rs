@@ -3,22 +3,22 @@
 use std::io::{self, BufReader, ErrorKind, Read};
 
 use steadfast_rdb::{
-    CollectionEncoding, DumpPayload, RdbFileReader, RdbKey, RdbValue, StringLimits, malformed_collection_error,
+    DumpPayload, RdbCollectionEncoding, RdbFileReader, RdbKey, RdbStringLimits, RdbValue, malformed_collection_error,
 };
 
 use super::collection::RdbCollectionConverter;
-use super::key::{RedisExpiry, RedisKey, RedisValue};
+use super::key::{ImportedRedisEntry, RedisExpiry, RedisValue};
 use crate::api::VALUE_BYTES_MAX;
 use crate::api::bulk::Line;
-use crate::output::skipped::SkippedKeys;
+use crate::output::skipped::SkippedImportKeys;
 
-const LIMITS: StringLimits = StringLimits { string_bytes_max: VALUE_BYTES_MAX, compact_bytes_max: 16 << 20 };
+const LIMITS: RdbStringLimits = RdbStringLimits { string_bytes_max: VALUE_BYTES_MAX, compact_bytes_max: 16 << 20 };
 
 /// The keys of database 0 in a file that Redis saved.
 pub(crate) struct RdbImportSource {
     file: RdbFileReader<BufReader<Box<dyn Read>>>,
     has_ended: bool,
-    pub(crate) skipped: SkippedKeys,
+    pub(crate) skipped: SkippedImportKeys,
     /// The error that ended it early, if any.
     pub(crate) error: Option<String>,
 }
@@ -26,7 +26,7 @@ pub(crate) struct RdbImportSource {
 impl RdbImportSource {
     pub(crate) fn new(input: Box<dyn Read>) -> io::Result<Self> {
         let file = RdbFileReader::open(BufReader::with_capacity(1 << 16, input), LIMITS)?;
-        Ok(Self { file, has_ended: false, skipped: SkippedKeys::default(), error: None })
+        Ok(Self { file, has_ended: false, skipped: SkippedImportKeys::default(), error: None })
     }
 
     /// Returns the lines of the next key that is not left out.
@@ -62,7 +62,7 @@ impl RdbImportSource {
             let expiry = expires_at_ms.map_or(RedisExpiry::Never, RedisExpiry::UnixMs);
             if database != 0 {
                 self.skipped.add(&format!("of database {database}"), &name.head);
-            } else if let Some(lines) = (RedisKey { name, value, expiry }).into_lines(&mut self.skipped) {
+            } else if let Some(lines) = (ImportedRedisEntry { name, value, expiry }).into_lines(&mut self.skipped) {
                 return Ok(Some(lines));
             }
         }
@@ -74,7 +74,7 @@ impl RdbImportSource {
 pub(super) fn decode_dumped_collection(bytes: &[u8]) -> io::Result<RedisValue> {
     let payload = DumpPayload::parse(bytes).ok_or_else(malformed_collection_error)?;
     let (rdb_type, mut decoder) = payload.type_and_decoder(LIMITS).ok_or_else(malformed_collection_error)?;
-    let Some(encoding) = CollectionEncoding::new(rdb_type, payload.is_valkey()) else {
+    let Some(encoding) = RdbCollectionEncoding::new(rdb_type, payload.is_valkey()) else {
         return Ok(RedisValue::Unimportable(format!("in the unknown encoding {rdb_type}")));
     };
     let mut lines = RdbCollectionConverter::new(encoding.kind);

@@ -12,12 +12,12 @@ use steadfast_rdb::LengthLimitedString;
 
 use super::collection::{COLLECTION_BYTES_MAX, too_large_reason};
 use super::connection::{RedisReplyPart, RedisServerAddress, RedisSourceConnection, STRING_BYTES_MAX, encode_command};
-use super::key::{RedisExpiry, RedisKey, RedisValue};
+use super::key::{ImportedRedisEntry, RedisExpiry, RedisValue};
 use super::rdb::decode_dumped_collection;
 use crate::api::KEY_BYTES_MAX;
 use crate::api::bulk::Line;
 use crate::command::error::CliError;
-use crate::output::skipped::SkippedKeys;
+use crate::output::skipped::SkippedImportKeys;
 
 /// The variable that redis-cli reads a password from.
 const PASSWORD_ENV: &str = "REDISCLI_AUTH";
@@ -31,7 +31,7 @@ const VALUES_BYTES_MAX: u64 = 4 << 20;
 const UNKNOWN_SIZE_BYTES: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ValueFetchMethod {
+enum RedisImportFetchMethod {
     /// A string, by `GETRANGE`.
     GetRange,
     /// A collection, by `DUMP`.
@@ -52,10 +52,10 @@ pub(crate) struct RedisServerScanner {
     /// Where the next page begins; nothing after the last one.
     cursor: Option<String>,
     /// Keys of the page that are not read yet, with the sizes of their values.
-    unread_keys: VecDeque<(Vec<u8>, ValueFetchMethod, u64)>,
+    unread_keys: VecDeque<(Vec<u8>, RedisImportFetchMethod, u64)>,
     /// Keys of the page that are read.
-    entries: VecDeque<RedisKey>,
-    skipped: SkippedKeys,
+    entries: VecDeque<ImportedRedisEntry>,
+    skipped: SkippedImportKeys,
     /// Pages not fully imported yet: the last line before each, and its position.
     pages: VecDeque<(u64, RedisScanPosition)>,
 }
@@ -66,7 +66,7 @@ pub(crate) struct RedisScanPosition {
     run: String,
     cursor: String,
     /// What was left out before it.
-    left: SkippedKeys,
+    left: SkippedImportKeys,
 }
 
 impl RedisScanPosition {
@@ -103,7 +103,7 @@ impl RedisServerScanner {
             cursor: Some("0".to_owned()),
             unread_keys: VecDeque::new(),
             entries: VecDeque::new(),
-            skipped: SkippedKeys::default(),
+            skipped: SkippedImportKeys::default(),
             pages: VecDeque::new(),
         };
         for (database, keys) in info.lines().filter_map(parse_keyspace_info_line) {
@@ -128,7 +128,7 @@ impl RedisServerScanner {
         self.bar = bar;
     }
 
-    pub(crate) fn skipped_keys(&self) -> &SkippedKeys {
+    pub(crate) fn skipped_keys(&self) -> &SkippedImportKeys {
         &self.skipped
     }
 
@@ -205,12 +205,12 @@ impl RedisServerScanner {
                         RedisValue::String(LengthLimitedString { head: Vec::new(), len })
                     }
                     b"string" => {
-                        self.unread_keys.push_back((key.head, ValueFetchMethod::GetRange, len));
+                        self.unread_keys.push_back((key.head, RedisImportFetchMethod::GetRange, len));
                         continue;
                     }
                     b"hash" | b"list" | b"set" | b"zset" | b"stream" => {
                         if memory <= COLLECTION_BYTES_MAX {
-                            self.unread_keys.push_back((key.head, ValueFetchMethod::Dump, memory));
+                            self.unread_keys.push_back((key.head, RedisImportFetchMethod::Dump, memory));
                             continue;
                         }
                         RedisValue::Unimportable(too_large_reason())
@@ -243,10 +243,10 @@ impl RedisServerScanner {
             // One byte over the limit, to notice if it has grown.
             let last = STRING_BYTES_MAX.to_string();
             match fetch {
-                ValueFetchMethod::GetRange => {
+                RedisImportFetchMethod::GetRange => {
                     encode_command(&mut questions, &[b"GETRANGE", &key, b"0", last.as_bytes()])
                 }
-                ValueFetchMethod::Dump => encode_command(&mut questions, &[b"DUMP", &key]),
+                RedisImportFetchMethod::Dump => encode_command(&mut questions, &[b"DUMP", &key]),
             }
             encode_command(&mut questions, &[self.expiry_command, &key]);
             encode_command(&mut questions, &[b"EXEC"]);
@@ -255,14 +255,14 @@ impl RedisServerScanner {
         self.connection.send(&questions)?;
         for (key, fetch) in keys {
             if let Some((value, expiry)) = self.read_value_replies(fetch)? {
-                self.entries.push_back(RedisKey { name: key.into(), value, expiry });
+                self.entries.push_back(ImportedRedisEntry { name: key.into(), value, expiry });
             }
         }
         Ok(())
     }
 
     /// Returns `None` if the key has been removed meanwhile.
-    fn read_value_replies(&mut self, fetch: ValueFetchMethod) -> io::Result<Option<(RedisValue, RedisExpiry)>> {
+    fn read_value_replies(&mut self, fetch: RedisImportFetchMethod) -> io::Result<Option<(RedisValue, RedisExpiry)>> {
         let mut why = None;
         for _ in 0..3 {
             if let RedisReplyPart::Error(said) = self.connection.read_reply()? {
@@ -273,14 +273,14 @@ impl RedisServerScanner {
         if let RedisReplyPart::Error(said) = reply {
             return Ok(Some((refused_value(&why.unwrap_or(said)), RedisExpiry::Never)));
         }
-        let bytes_max = if fetch == ValueFetchMethod::Dump { COLLECTION_BYTES_MAX } else { STRING_BYTES_MAX };
+        let bytes_max = if fetch == RedisImportFetchMethod::Dump { COLLECTION_BYTES_MAX } else { STRING_BYTES_MAX };
         let (RedisReplyPart::Array(2), value, RedisReplyPart::Integer(ms)) =
             (reply, self.connection.read_reply_limited(bytes_max)?, self.connection.read_reply()?)
         else {
             return Err(unexpected_reply_error("EXEC"));
         };
         let held = match value {
-            RedisReplyPart::String(value) if fetch == ValueFetchMethod::GetRange => RedisValue::String(value),
+            RedisReplyPart::String(value) if fetch == RedisImportFetchMethod::GetRange => RedisValue::String(value),
             RedisReplyPart::String(payload) if payload.is_whole() => decode_dumped_collection(&payload.head)?,
             RedisReplyPart::String(_) => RedisValue::Unimportable(too_large_reason()),
             RedisReplyPart::Error(said) => refused_value(&said),
@@ -327,8 +327,8 @@ fn parse_keyspace_info_line(line: &str) -> Option<(u64, u64)> {
 }
 
 /// Returns a key that will be left out, so that its expiry does not matter.
-fn skipped_key(name: LengthLimitedString, value: RedisValue) -> RedisKey {
-    RedisKey { name, value, expiry: RedisExpiry::Never }
+fn skipped_key(name: LengthLimitedString, value: RedisValue) -> ImportedRedisEntry {
+    ImportedRedisEntry { name, value, expiry: RedisExpiry::Never }
 }
 
 /// The reason for a key that the server refused. Only the error's prefix is kept, so keys group together.

@@ -79,7 +79,7 @@ fn build_rdb_file(head: &str, content: &[&[u8]]) -> Vec<u8> {
 }
 
 #[test]
-fn module_types_are_skipped() {
+fn rdb_import_skips_module_types() {
     let last = b"\0\x01z\x01v";
     // "ReJSON-RL" and 3, as its module spells it.
     let module = b"\x07\x01m\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\x02\x07\x03abcd\x04abcdefgh\0";
@@ -206,7 +206,7 @@ fn collections_of_other_redis_versions_are_read() {
 }
 
 #[test]
-fn collection_with_an_oversized_item_is_skipped_entirely() {
+fn rdb_import_skips_a_whole_collection_with_an_oversized_item() {
     let list = b"\x01\x01l\x03\x01a\x80\0\x10\0\x01";
     let found = read_rdb_file(&build_rdb_file("REDIS0011", &[list, &vec![0; (1 << 20) + 1], b"\x01b\0\x01z\x01v"]));
     assert_eq!(found.lines, ["{\"key\":\"z\",\"value\":\"v\"}"]);
@@ -214,7 +214,7 @@ fn collection_with_an_oversized_item_is_skipped_entirely() {
 }
 
 #[test]
-fn multi_line_list_is_resumed_and_skipped_as_a_unit() {
+fn rdb_import_resumes_and_skips_a_multi_line_list_as_a_unit() {
     let (string, list) = (b"\0\x01z\x01v", b"\x01\x01l\x67\x10");
     let file = build_rdb_file("REDIS0011", &[b"\xfe\0", string, list, &b"\x01a".repeat(10_000), string]);
     let (mut source, mut part) = (ImportSource::new(Cursor::new(file), "f").unwrap(), Vec::new());
@@ -229,7 +229,7 @@ fn multi_line_list_is_resumed_and_skipped_as_a_unit() {
 }
 
 #[test]
-fn live_server_collections_are_read_with_dump() {
+fn import_from_live_redis_reads_collections_with_dump() {
     let mut set = b"\x02\x02\xc0\x01\x01a\x0a\0\xb0\x64\xe3\xd3\x6c\xb0\x7e\xb6".to_vec();
     let keys = ["gone", "huge", "s"].map(|key| (key, "set", set.clone(), 7));
     let (url, serving) = spawn_mock_redis(keys.to_vec(), true, 1);
@@ -336,7 +336,7 @@ fn scan_all_lines(server: &mut RedisServerScanner, from: u64) -> Vec<String> {
 }
 
 #[test]
-fn server_scan_pages_through_keys_and_resumes_from_a_page() {
+fn import_from_live_redis_scans_in_pages_and_resumes_from_one() {
     let string = |key, value: &[u8]| (key, "string", value.to_vec(), -1);
     let keys = vec![
         string("a", b"1"),

@@ -8,7 +8,7 @@ use openraft::raft::TransferLeaderRequest;
 use steadfast_codec::types::{Key, ShardId, Slot, Vote};
 use tokio::time::timeout;
 
-use super::transfer::{LeaderTransferError, TransferRefusal};
+use super::transfer::{LeaderTransferError, LeaderTransferRefusal};
 use super::*;
 use crate::replica::rpc::messages;
 use crate::replica::types::{to_raft_log_id, to_raft_vote};
@@ -50,7 +50,7 @@ async fn transfer_leader(host: &SimHost, to: u32) -> Result<(), LeaderTransferEr
     host.node.transfer_leader(SHARD, NodeId(to), Instant::now() + PATIENCE).await
 }
 
-fn transfer_refused(why: TransferRefusal) -> Result<(), LeaderTransferError> {
+fn transfer_refused(why: LeaderTransferRefusal) -> Result<(), LeaderTransferError> {
     Err(LeaderTransferError::Refused { shard: SHARD, why })
 }
 
@@ -92,11 +92,11 @@ fn transfer_to_an_ineligible_node_is_refused() {
         // Told at once, not with the next exchange.
         hosts[1].node.hand_over_leadership(Instant::now() + PATIENCE).await;
         sleep(Duration::from_millis(20)).await;
-        assert_eq!(transfer_leader(&hosts[2], 2).await, transfer_refused(TransferRefusal::Draining));
+        assert_eq!(transfer_leader(&hosts[2], 2).await, transfer_refused(LeaderTransferRefusal::Draining));
         fabric.partition("m0", "m2");
         sleep(Duration::from_secs(2)).await;
         let cut_off = transfer_leader(&hosts[0], 3).await;
-        assert_eq!(cut_off, transfer_refused(TransferRefusal::Unreachable));
+        assert_eq!(cut_off, transfer_refused(LeaderTransferRefusal::Unreachable));
         assert_eq!(known_leader(&hosts[0]), Some(1), "all that was refused changed nothing");
     });
 }
@@ -146,7 +146,7 @@ fn broken_connection_causes_no_election() {
 }
 
 #[test]
-fn late_transfer_request_is_ignored() {
+fn leader_transfer_request_from_an_old_term_is_ignored() {
     with_stable_cluster(|hosts, _fabric| async move {
         let shard = hosts[0].node.inner.replicas.get(SHARD).expect("it is open");
         let (before, last) = (shard.leadership(), shard.log().state().last);

@@ -91,14 +91,14 @@ impl BalancerModel {
         self.now_s < self.nodes[node.0 as usize - 1].lags_until[shard]
     }
 
-    fn view_from_node(&mut self, at: usize) -> BalancingView {
+    fn view_from_node(&mut self, at: usize) -> LeaderBalancerInput {
         let (now, now_s) = (self.now(), self.now_s);
         let me = self.nodes[at].id;
         let since = self.nodes[at].up.expect("it runs");
         let others = self.nodes.iter().filter(|node| node.id != me);
         let nodes = others.filter_map(|node| {
             let connected_for = Duration::from_secs(now_s - node.up?.max(since));
-            Some((node.id, BalancingNodeView { eligibility: eligibility_of(node), connected_for }))
+            Some((node.id, LeaderBalancerNodeInput { eligibility: eligibility_of(node), connected_for }))
         });
         let nodes: BTreeMap<_, _> = nodes.collect();
         let mut shards = Vec::new();
@@ -114,7 +114,7 @@ impl BalancerModel {
                 }
                 LocalLeaderView { leading_for: now.duration_since(first.1), joint: false, followers }
             });
-            shards.push(BalancingShardView {
+            shards.push(LeaderBalancerShardInput {
                 shard: group.shard,
                 preferred: node_ids(order),
                 leader,
@@ -123,7 +123,7 @@ impl BalancerModel {
                 is_operator_choice: leader.is_some_and(|it| here.moves.is_operator_choice((group, it), term, now)),
             });
         }
-        BalancingView { me, eligibility: eligibility_of(&self.nodes[at]), nodes, shards }
+        LeaderBalancerInput { me, eligibility: eligibility_of(&self.nodes[at]), nodes, shards }
     }
 
     fn elect_missing_leaders(&mut self) {
@@ -176,7 +176,7 @@ impl BalancerModel {
         let term = LeaderTerm { number: self.shards[index].term, leader: ReplicaId::default() };
         let now = self.now();
         let group = self.shards[index].group;
-        self.nodes[at].moves.record((group, to), term, TransferCause::Preference, now);
+        self.nodes[at].moves.record((group, to), term, LeaderTransferCause::Preference, now);
         // Told at once.
         self.exchange_transfers();
         let fails = self.transfers_fail && self.random.random_range(0..10) == 0;

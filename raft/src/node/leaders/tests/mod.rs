@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use steadfast_codec::types::ReplicaId;
 
-use self::transfer::{ForwardedTransferResponse, TransferRefusal};
+use self::transfer::{LeaderTransferRefusal, LeaderTransferResponse};
 use super::*;
 
 mod cluster;
@@ -18,15 +18,15 @@ fn node_ids(ids: &[u32]) -> Vec<NodeId> {
 
 const SHARD: ShardId = ShardId(4);
 
-fn ready_node() -> BalancingNodeView {
-    BalancingNodeView { eligibility: LeaderEligibility::Ready, connected_for: LONG }
+fn ready_node() -> LeaderBalancerNodeInput {
+    LeaderBalancerNodeInput { eligibility: LeaderEligibility::Ready, connected_for: LONG }
 }
 
 /// Node 1 leads a shard that node 2 should lead, and then node 3.
-fn default_view() -> BalancingView {
+fn default_view() -> LeaderBalancerInput {
     let led =
         LocalLeaderView { leading_for: LONG, joint: false, followers: [(NodeId(2), true), (NodeId(3), true)].into() };
-    let shard = BalancingShardView {
+    let shard = LeaderBalancerShardInput {
         shard: SHARD,
         preferred: node_ids(&[2, 3, 1]),
         leader: Some(NodeId(1)),
@@ -34,7 +34,7 @@ fn default_view() -> BalancingView {
         transfers: 0,
         is_operator_choice: false,
     };
-    BalancingView {
+    LeaderBalancerInput {
         me: NodeId(1),
         eligibility: LeaderEligibility::Ready,
         nodes: [(NodeId(2), ready_node()), (NodeId(3), ready_node())].into(),
@@ -42,16 +42,16 @@ fn default_view() -> BalancingView {
     }
 }
 
-fn leader_view_mut(view: &mut BalancingView) -> &mut LocalLeaderView {
+fn leader_view_mut(view: &mut LeaderBalancerInput) -> &mut LocalLeaderView {
     view.shards[0].leader_view.as_mut().expect("it is led here")
 }
 
-fn node_view_mut(view: &mut BalancingView, id: u32) -> &mut BalancingNodeView {
+fn node_view_mut(view: &mut LeaderBalancerInput, id: u32) -> &mut LeaderBalancerNodeInput {
     view.nodes.get_mut(&NodeId(id)).expect("it is connected")
 }
 
 #[track_caller]
-fn assert_transfer_target(change: impl FnOnce(&mut BalancingView), expected: Option<u32>) {
+fn assert_transfer_target(change: impl FnOnce(&mut LeaderBalancerInput), expected: Option<u32>) {
     let mut view = default_view();
     change(&mut view);
     let to = policy::next_leader_transfer(&view).map(|transfer| {
@@ -68,8 +68,9 @@ fn leader_moves_to_the_preferred_node_once_it_caught_up() {
     assert_transfer_target(|view| node_view_mut(view, 2).connected_for = almost, None);
     assert_transfer_target(|view| node_view_mut(view, 2).connected_for = limits::LEADER_STABLE_MIN, Some(2));
     assert_transfer_target(|view| node_view_mut(view, 2).eligibility = LeaderEligibility::Draining, Some(3));
-    let draining_and_fresh = |view: &mut BalancingView| {
-        *node_view_mut(view, 2) = BalancingNodeView { eligibility: LeaderEligibility::Draining, connected_for: almost };
+    let draining_and_fresh = |view: &mut LeaderBalancerInput| {
+        *node_view_mut(view, 2) =
+            LeaderBalancerNodeInput { eligibility: LeaderEligibility::Draining, connected_for: almost };
     };
     assert_transfer_target(draining_and_fresh, Some(3));
     assert_transfer_target(|view| node_view_mut(view, 2).eligibility = LeaderEligibility::DiskFull, Some(3));
@@ -97,7 +98,7 @@ fn leader_moves_to_the_preferred_node_once_it_caught_up() {
 #[test]
 fn leader_keeps_its_shard_if_it_is_the_most_preferred_available() {
     assert_transfer_target(|view| view.shards[0].preferred = node_ids(&[1, 2, 3]), None);
-    let without_2 = |view: &mut BalancingView| {
+    let without_2 = |view: &mut LeaderBalancerInput| {
         view.shards[0].preferred = node_ids(&[2, 1, 3]);
         view.nodes.remove(&NodeId(2));
     };
@@ -105,7 +106,7 @@ fn leader_keeps_its_shard_if_it_is_the_most_preferred_available() {
 }
 
 #[test]
-fn no_transfer_while_any_precondition_fails() {
+fn balancer_moves_no_leader_while_any_precondition_fails() {
     assert_transfer_target(|view| view.eligibility = LeaderEligibility::Draining, None);
     assert_transfer_target(|view| view.eligibility = LeaderEligibility::DiskFull, None);
     assert_transfer_target(|view| view.shards[0].leader_view = None, None);
@@ -117,14 +118,14 @@ fn no_transfer_while_any_precondition_fails() {
 }
 
 /// Returns who is given the shard when node 1 goes, after `change`.
-fn successor_after(change: impl FnOnce(&mut BalancingView)) -> Option<u32> {
+fn successor_after(change: impl FnOnce(&mut LeaderBalancerInput)) -> Option<u32> {
     let mut view = default_view();
     change(&mut view);
     policy::pick_successor(&view, &view.shards[0], &BTreeMap::new()).map(|node| node.0)
 }
 
-fn add_shard_led_by(view: &mut BalancingView, leader: u32) {
-    let shard = BalancingShardView {
+fn add_shard_led_by(view: &mut LeaderBalancerInput, leader: u32) {
+    let shard = LeaderBalancerShardInput {
         shard: ShardId(5),
         leader: Some(NodeId(leader)),
         leader_view: None,
@@ -137,12 +138,12 @@ fn add_shard_led_by(view: &mut BalancingView, leader: u32) {
 fn handover_picks_the_node_that_leads_fewest_shards() {
     assert_eq!(successor_after(|_| {}), Some(2), "both lead none: the preferred one");
     assert_eq!(successor_after(|view| add_shard_led_by(view, 2)), Some(3));
-    let lagging = |view: &mut BalancingView| {
+    let lagging = |view: &mut LeaderBalancerInput| {
         add_shard_led_by(view, 2);
         leader_view_mut(view).followers.insert(NodeId(3), false);
     };
     assert_eq!(successor_after(lagging), Some(2), "one that lags is the last resort");
-    let fresh = |view: &mut BalancingView| {
+    let fresh = |view: &mut LeaderBalancerInput| {
         add_shard_led_by(view, 2);
         node_view_mut(view, 3).connected_for = Duration::from_secs(1);
     };
@@ -172,13 +173,13 @@ fn term(number: u64) -> LeaderTerm {
 }
 
 #[test]
-fn transfers_from_any_node_count_for_a_minute() {
+fn gossiped_leader_transfers_count_as_recent_for_a_minute() {
     let start = Instant::now();
     let (mut here, mut there) = (RecentLeaderTransfers::default(), RecentLeaderTransfers::default());
-    here.record((GROUP, TO), term(5), TransferCause::Preference, start);
+    here.record((GROUP, TO), term(5), LeaderTransferCause::Preference, start);
     let later = start + Duration::from_secs(20);
     there.merge_from_peer(&here.prune_and_report(later), later);
-    there.record((GROUP, NodeId(1)), term(6), TransferCause::Preference, later);
+    there.record((GROUP, NodeId(1)), term(6), LeaderTransferCause::Preference, later);
     here.merge_from_peer(&there.prune_and_report(later), later);
     for moves in [&here, &there] {
         assert_eq!(moves.recent_count(GROUP, later), 2, "each counts once");
@@ -192,10 +193,10 @@ fn transfers_from_any_node_count_for_a_minute() {
 }
 
 #[test]
-fn operator_choice_lasts_until_that_leaders_term_ends() {
+fn operator_chosen_leader_is_kept_until_its_term_ends() {
     let now = Instant::now();
     let mut moves = RecentLeaderTransfers::default();
-    moves.record((GROUP, TO), term(5), TransferCause::Operator, now);
+    moves.record((GROUP, TO), term(5), LeaderTransferCause::Operator, now);
     let chosen = |leader, number, after| moves.is_operator_choice((GROUP, NodeId(leader)), term(number), now + after);
     let almost = limits::MANUAL_LEADER_HOLD - Duration::from_millis(1);
     assert!(chosen(3, 6, Duration::ZERO));
@@ -204,53 +205,53 @@ fn operator_choice_lasts_until_that_leaders_term_ends() {
     assert!(!chosen(1, 6, Duration::ZERO), "another leads");
     assert!(!chosen(3, 7, Duration::ZERO), "it went, and came back by itself");
     let mut preferred = RecentLeaderTransfers::default();
-    preferred.record((GROUP, TO), term(5), TransferCause::Preference, now);
+    preferred.record((GROUP, TO), term(5), LeaderTransferCause::Preference, now);
     assert!(!preferred.is_operator_choice((GROUP, TO), term(6), now));
 }
 
 #[test]
-fn recent_transfer_list_is_limited_in_size() {
+fn recent_leader_transfer_list_is_limited_in_size() {
     let now = Instant::now();
     let mut moves = RecentLeaderTransfers::default();
     for number in 0..100 {
-        moves.record((GROUP, TO), term(number), TransferCause::Operator, now);
+        moves.record((GROUP, TO), term(number), LeaderTransferCause::Operator, now);
     }
     let told = moves.prune_and_report(now);
     let terms: Vec<u64> = told.iter().map(|it| it.term).collect();
     assert_eq!(terms, [96, 97, 98, 99], "the newest of a shard stay");
     for shard in 0..2_000 {
         let group = GroupId::first_attempt(ShardId(shard));
-        moves.record((group, TO), term(1), TransferCause::Operator, now);
+        moves.record((group, TO), term(1), LeaderTransferCause::Operator, now);
     }
     assert_eq!(moves.prune_and_report(now).len(), limits::TRANSFERS_KEPT_MAX);
 }
 
 #[test]
-fn transfer_response_round_trips() {
+fn leader_transfer_response_round_trips() {
     let refusals = [
-        TransferRefusal::JointConsensus,
-        TransferRefusal::NotVoter { voters: node_ids(&[1, 2, 3]) },
-        TransferRefusal::NotVoter { voters: Vec::new() },
-        TransferRefusal::Unreachable,
-        TransferRefusal::Lagging { entries: 1 << 40 },
-        TransferRefusal::Draining,
-        TransferRefusal::DiskFull,
-        TransferRefusal::JustStarted,
+        LeaderTransferRefusal::JointConsensus,
+        LeaderTransferRefusal::NotVoter { voters: node_ids(&[1, 2, 3]) },
+        LeaderTransferRefusal::NotVoter { voters: Vec::new() },
+        LeaderTransferRefusal::Unreachable,
+        LeaderTransferRefusal::Lagging { entries: 1 << 40 },
+        LeaderTransferRefusal::Draining,
+        LeaderTransferRefusal::DiskFull,
+        LeaderTransferRefusal::JustStarted,
     ];
     let others = [
-        ForwardedTransferResponse::Done,
-        ForwardedTransferResponse::NotHere,
-        ForwardedTransferResponse::TimedOut(None),
-        ForwardedTransferResponse::TimedOut(Some(NodeId(2))),
+        LeaderTransferResponse::Done,
+        LeaderTransferResponse::NotHere,
+        LeaderTransferResponse::TimedOut(None),
+        LeaderTransferResponse::TimedOut(Some(NodeId(2))),
     ];
-    for verdict in refusals.into_iter().map(ForwardedTransferResponse::Refused).chain(others) {
+    for verdict in refusals.into_iter().map(LeaderTransferResponse::Refused).chain(others) {
         let bytes = verdict.encode();
-        assert_eq!(ForwardedTransferResponse::decode(bytes.clone()), Ok(verdict));
+        assert_eq!(LeaderTransferResponse::decode(bytes.clone()), Ok(verdict));
         for end in 0..bytes.len() {
-            assert!(ForwardedTransferResponse::decode(bytes.slice(..end)).is_err(), "cut at {end}");
+            assert!(LeaderTransferResponse::decode(bytes.slice(..end)).is_err(), "cut at {end}");
         }
     }
-    assert!(ForwardedTransferResponse::decode(Bytes::from_static(&[1, 0, 0])).is_err(), "a byte too many");
-    assert!(ForwardedTransferResponse::decode(Bytes::from_static(&[2, 0])).is_err(), "another version");
-    assert_eq!(&ForwardedTransferResponse::Refused(TransferRefusal::Draining).encode()[..], [1, 6, 1]);
+    assert!(LeaderTransferResponse::decode(Bytes::from_static(&[1, 0, 0])).is_err(), "a byte too many");
+    assert!(LeaderTransferResponse::decode(Bytes::from_static(&[2, 0])).is_err(), "another version");
+    assert_eq!(&LeaderTransferResponse::Refused(LeaderTransferRefusal::Draining).encode()[..], [1, 6, 1]);
 }

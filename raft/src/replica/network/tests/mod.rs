@@ -15,7 +15,7 @@ use crate::sys::net::PeerAddress;
 use crate::sys::net::sim::SimNetwork;
 use crate::sys::runtime::with_seed;
 use crate::transport::boots::BootChain;
-use crate::transport::exchange::StatusExchange;
+use crate::transport::exchange::PeerStatusMessage;
 use crate::transport::frame::{PeerRefusalReason, PeerRequestRefusal};
 use crate::transport::hello::{ClusterMemberId, HandshakeInfo};
 use crate::transport::{PeerRequestHandler, TransportCallbacks};
@@ -48,7 +48,7 @@ async fn start_transport(fabric: &SimNetwork, node: u32, handle: PeerRequestHand
         is_newer_than_map: Arc::new(|_| false),
         handshake_info: Arc::new(present),
         accept: Arc::new(|_| Ok(())),
-        make_exchange: Arc::new(StatusExchange::default),
+        make_exchange: Arc::new(PeerStatusMessage::default),
         on_exchange: Arc::new(|_, _| Ok(())),
         on_peer_lost: Arc::new(|_| {}),
         handle,
@@ -193,7 +193,7 @@ async fn follower_that_loses_acknowledged_entries_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_impossible_conflict_is_an_error() {
+async fn append_conflict_without_a_previous_entry_is_an_rpc_error() {
     with_seed(4, async {
         let follower = mock_follower(Duration::ZERO, |_| TestAppendResponse::Conflict);
         let mut route = link_to_follower(&SimNetwork::new(4), follower).await;
@@ -363,7 +363,7 @@ async fn broken_connection_is_a_network_error_and_a_missing_one_unreachable() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn votes_and_transfers_reach_the_other_end() {
+async fn vote_and_leader_transfer_rpcs_reach_the_peer() {
     with_seed(7, async {
         let handle: PeerRequestHandler = Arc::new(|incoming| {
             let response = if incoming.kind == PeerRequestKind::TransferLeader {

@@ -1,12 +1,14 @@
 //! Sending snapshots to a follower.
 
-use steadfast_codec::FieldFormat;
+use steadfast_codec::CustomFieldCodec;
 
 use super::*;
 use crate::replica::rpc;
 use crate::replica::rpc::RaftWireFormat;
 use crate::replica::rpc::messages::{SnapshotBeginRequest, SnapshotChunkRequest, SnapshotFinishRequest};
-use crate::snapshot::{DiskThread, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore, SnapshotWriter};
+use crate::snapshot::{
+    DiskIoThreadMode, SnapshotError, SnapshotManifest, SnapshotReader, SnapshotStore, SnapshotWriter,
+};
 
 #[derive(Clone, Debug)]
 struct NumberedChunksSnapshot {
@@ -30,8 +32,8 @@ impl SnapshotReader for NumberedChunksSnapshot {
 
 /// A store that holds just this one.
 impl SnapshotStore for NumberedChunksSnapshot {
-    fn blocking_thread(&self) -> DiskThread {
-        DiskThread::Runtime
+    fn blocking_thread(&self) -> DiskIoThreadMode {
+        DiskIoThreadMode::Runtime
     }
 
     fn remove_unpublished(&self) -> std::io::Result<()> {

@@ -4,10 +4,10 @@ use std::borrow::Cow;
 
 use steadfast_state::keyspace::event::{FIELD_EXPIRY, KeyEffect, KeyEvent};
 
-type ClassAndEventName = (u8, Cow<'static, str>);
+type KeyspaceEventClassAndName = (u8, Cow<'static, str>);
 
 /// Returns the notifications of an event, in order.
-pub(super) fn notifications_for(event: &KeyEvent) -> impl Iterator<Item = ClassAndEventName> {
+pub(super) fn notifications_for(event: &KeyEvent) -> impl Iterator<Item = KeyspaceEventClassAndName> {
     let operation = &*event.operation;
     let names = match event.effect {
         KeyEffect::Put { created, new_deadline } => {
@@ -29,11 +29,11 @@ pub(super) fn notifications_for(event: &KeyEvent) -> impl Iterator<Item = ClassA
     names.into_iter().flatten()
 }
 
-fn single_notification(class: u8, name: &'static str) -> [Option<ClassAndEventName>; 3] {
+fn single_notification(class: u8, name: &'static str) -> [Option<KeyspaceEventClassAndName>; 3] {
     [Some((class, name.into())), None, None]
 }
 
-fn write_notification(operation: &str, new_deadline: bool) -> Option<ClassAndEventName> {
+fn write_notification(operation: &str, new_deadline: bool) -> Option<KeyspaceEventClassAndName> {
     let (class, name) = match operation {
         "SET" | "SETNX" | "SETEX" | "PSETEX" | "GETSET" | "MSET" | "MSETNX" | "BITOP" => (b'$', "set"),
         "INCR" | "DECR" | "INCRBY" | "DECRBY" => (b'$', "incrby"),
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn notifications_of_removals_have_their_classes() {
+    fn keyspace_notifications_of_removals_have_their_event_classes() {
         let names = |effect, operation: &'static str| {
             let key = Key::try_from(bytes::Bytes::from("k")).unwrap();
             let event = KeyEvent { key, effect, operation: operation.into(), revision: Revision(1) };

@@ -75,7 +75,7 @@ pub enum TornWriteMode {
 
 /// What a disk refuses, each with the number of the system's error.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum SimDiskRefusal {
+pub enum SimDiskFailureMode {
     #[default]
     Nothing,
     /// Creating files: no inodes or descriptors are left.
@@ -112,7 +112,7 @@ struct SimDiskState {
     fail_next_sync: bool,
     sync_latency: Duration,
     bytes_max: u64,
-    refused: SimDiskRefusal,
+    refused: SimDiskFailureMode,
     /// Whether its calls count as blocking.
     is_blocking: bool,
     /// The thread that must not use the disk, and the call sites where it did.
@@ -140,7 +140,7 @@ impl SimDiskState {
 
     /// Counts one change towards the death of the process.
     fn begin_change(&mut self) -> io::Result<()> {
-        if let SimDiskRefusal::Changes(error) = self.refused {
+        if let SimDiskFailureMode::Changes(error) = self.refused {
             return Err(io::Error::from_raw_os_error(error));
         }
         self.count_toward_death()
@@ -169,7 +169,7 @@ impl SimDiskState {
 
     fn create_file(&mut self, folder: &SimDirectoryRef, name: &std::ffi::OsStr) -> io::Result<tree::SimFileRef> {
         self.begin_change()?;
-        if let SimDiskRefusal::FileCreation(error) = self.refused {
+        if let SimDiskFailureMode::FileCreation(error) = self.refused {
             return Err(io::Error::from_raw_os_error(error));
         }
         if self.free_bytes() == 0 {
@@ -199,7 +199,7 @@ impl SimDisk {
             fail_next_sync: false,
             sync_latency: Duration::ZERO,
             bytes_max: u64::MAX,
-            refused: SimDiskRefusal::default(),
+            refused: SimDiskFailureMode::default(),
             is_blocking: false,
             forbidden_thread: None,
             forbidden_calls: Vec::new(),
@@ -245,7 +245,7 @@ impl SimDisk {
     }
 
     /// Makes it refuse this from now on, whatever space is free.
-    pub fn set_refusal(&self, refused: SimDiskRefusal) {
+    pub fn set_refusal(&self, refused: SimDiskFailureMode) {
         self.lock_state().refused = refused;
     }
 

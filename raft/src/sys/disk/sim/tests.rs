@@ -7,7 +7,7 @@ use rand::RngExt;
 use rustix::io::Errno;
 
 use super::*;
-use crate::sys::disk::{DiskThread, is_disk_full, is_out_of_descriptors};
+use crate::sys::disk::{DiskIoThreadMode, is_disk_full, is_out_of_descriptors};
 
 const ROOT: &str = "/";
 const FILE: &str = "/file";
@@ -49,7 +49,7 @@ fn outcomes_over_seeds<T: Ord>(outcome: impl Fn(u64) -> T) -> BTreeSet<T> {
 }
 
 #[test]
-fn power_cut_leaves_each_sector_in_a_state_it_had() {
+fn sim_disk_power_cut_leaves_each_sector_in_a_state_it_had() {
     let seen = outcomes_over_seeds(|seed| {
         let (disk, file) = disk_with_file(seed, &[1; 1024]);
         file.write_at(&[2; 1024], 0).unwrap();
@@ -66,7 +66,7 @@ fn power_cut_leaves_each_sector_in_a_state_it_had() {
 }
 
 #[test]
-fn power_cut_leaves_a_file_length_that_it_had() {
+fn sim_disk_power_cut_leaves_a_file_length_that_it_had() {
     let seen = outcomes_over_seeds(|seed| {
         let (disk, file) = disk_with_file(seed, &[1; 100]);
         file.write_at(&[2; 100], 100).unwrap();
@@ -80,7 +80,7 @@ fn power_cut_leaves_a_file_length_that_it_had() {
 /// Writes at random, syncs now and then, cuts the power and compares each sector with what it may
 /// be: the states since the last sync. A kill changes nothing of that.
 #[test]
-fn synced_data_survives_power_cuts() {
+fn sim_disk_keeps_synced_data_across_power_cuts() {
     const SECTORS: usize = 24;
     for seed in 0..SEEDS {
         let (disk, _) = disk_with_file(seed, &[0; SECTORS * 512]);
@@ -129,7 +129,7 @@ fn write_or_sync(file: &dyn DiskFile, allowed: &mut [BTreeSet<u8>], rng: &mut Xo
 }
 
 #[test]
-fn a_kill_loses_nothing_and_revokes_handles_and_locks() {
+fn sim_disk_kill_loses_nothing_and_revokes_handles_and_locks() {
     let (disk, file) = disk_with_file(1, b"durable");
     file.write_at(b"written", 0).unwrap();
     let lock = disk.lock(&file_path("lock")).unwrap();
@@ -147,7 +147,7 @@ fn a_kill_loses_nothing_and_revokes_handles_and_locks() {
 }
 
 #[test]
-fn directory_entries_are_durable_after_a_directory_sync() {
+fn sim_disk_directory_entries_are_durable_after_a_directory_sync() {
     let seen = outcomes_over_seeds(|seed| {
         let (disk, _) = disk_with_file(seed, b"");
         disk.create(&file_path("a")).unwrap().sync_all().unwrap();
@@ -169,7 +169,7 @@ fn directory_entries_are_durable_after_a_directory_sync() {
 }
 
 #[test]
-fn unsynced_rename_leaves_the_file_under_one_of_its_names() {
+fn sim_disk_keeps_a_file_under_one_name_after_an_unsynced_rename() {
     let seen = outcomes_over_seeds(|seed| {
         let (disk, _) = disk_with_file(seed, b"old");
         let file = disk.create(&file_path("tmp")).unwrap();
@@ -186,7 +186,7 @@ fn unsynced_rename_leaves_the_file_under_one_of_its_names() {
 }
 
 #[test]
-fn changes_that_share_a_name_reach_the_disk_in_order() {
+fn sim_disk_persists_changes_to_one_file_name_in_order() {
     let seen = outcomes_over_seeds(|seed| {
         let (disk, _) = disk_with_file(seed, b"");
         disk.create(&file_path("a")).unwrap();
@@ -201,7 +201,7 @@ fn changes_that_share_a_name_reach_the_disk_in_order() {
 }
 
 #[test]
-fn files_below_a_lost_directory_are_lost() {
+fn sim_disk_loses_the_files_below_a_lost_directory() {
     let seen = outcomes_over_seeds(|seed| {
         let (disk, _) = disk_with_file(seed, b"");
         disk.create_dir_all(&file_path("dir")).unwrap();
@@ -215,7 +215,7 @@ fn files_below_a_lost_directory_are_lost() {
 }
 
 #[test]
-fn unsynced_directory_removal_may_be_partly_undone() {
+fn sim_disk_may_partly_undo_an_unsynced_directory_removal() {
     let seen = outcomes_over_seeds(|seed| {
         let (disk, _) = disk_with_file(seed, b"");
         disk.create_dir_all(&file_path("dir")).unwrap();
@@ -232,7 +232,7 @@ fn unsynced_directory_removal_may_be_partly_undone() {
 }
 
 #[test]
-fn garbage_stays_within_the_unit_that_was_being_written() {
+fn sim_disk_garbage_stays_within_the_unit_that_was_being_written() {
     let seen = outcomes_over_seeds(|seed| {
         let (disk, file) = disk_with_file(seed, &[1; 3 * 8192]);
         disk.set_sector_bytes(8192);
@@ -255,7 +255,7 @@ fn garbage_stays_within_the_unit_that_was_being_written() {
 }
 
 #[test]
-fn sync_after_a_failed_sync_does_not_save_the_lost_data() {
+fn sim_disk_sync_after_a_failed_sync_does_not_save_the_lost_data() {
     let seen = outcomes_over_seeds(|seed| {
         let (disk, file) = disk_with_file(seed, b"old");
         file.write_at(b"new", 0).unwrap();
@@ -270,7 +270,7 @@ fn sync_after_a_failed_sync_does_not_save_the_lost_data() {
 }
 
 #[test]
-fn bytes_rewritten_after_a_kill_are_saved_by_the_next_sync() {
+fn sim_disk_syncs_bytes_that_were_rewritten_after_a_kill() {
     for seed in 0..SEEDS {
         let (disk, file) = disk_with_file(seed, b"old");
         file.write_at(b"new", 0).unwrap();
@@ -286,7 +286,7 @@ fn bytes_rewritten_after_a_kill_are_saved_by_the_next_sync() {
 }
 
 #[test]
-fn dying_process_writes_partially_and_then_fails() {
+fn sim_disk_write_of_a_dying_process_is_partial_and_fails() {
     let seen = outcomes_over_seeds(|seed| {
         let (disk, file) = disk_with_file(seed, b"");
         disk.die_after(2);
@@ -301,7 +301,7 @@ fn dying_process_writes_partially_and_then_fails() {
 }
 
 #[test]
-fn full_disk_accepts_writes_that_need_no_new_space() {
+fn full_sim_disk_accepts_writes_that_need_no_new_space() {
     let (disk, file) = disk_with_file(1, b"1234");
     disk.set_free_bytes(2);
     assert_eq!(disk.disk_space(root_path()).unwrap(), DiskSpace { free_bytes: 2, total_bytes: 6 });
@@ -315,7 +315,7 @@ fn full_disk_accepts_writes_that_need_no_new_space() {
 }
 
 #[test]
-fn injected_corruption_survives_a_power_cut() {
+fn sim_disk_injected_corruption_survives_a_power_cut() {
     let (disk, _) = disk_with_file(1, &[8; 1000]);
     disk.flip_bit(Path::new(FILE), 600).unwrap();
     disk.truncate(Path::new(FILE), 700).unwrap();
@@ -342,17 +342,17 @@ fn sim_disk_is_deterministic_per_seed_and_counts_calls() {
 }
 
 #[test]
-fn injected_refusal_applies_regardless_of_free_space() {
+fn sim_disk_returns_injected_errors_regardless_of_free_space() {
     let (disk, file) = disk_with_file(1, b"1234");
-    disk.set_refusal(SimDiskRefusal::FileCreation(Errno::MFILE.raw_os_error()));
+    disk.set_refusal(SimDiskFailureMode::FileCreation(Errno::MFILE.raw_os_error()));
     let error = disk.create(&file_path("new")).unwrap_err();
     assert!(is_out_of_descriptors(&error) && !is_disk_full(&error), "{error}");
     file.write_at(b"5", 4).unwrap();
-    disk.set_refusal(SimDiskRefusal::Changes(Errno::ROFS.raw_os_error()));
+    disk.set_refusal(SimDiskFailureMode::Changes(Errno::ROFS.raw_os_error()));
     let error = file.write_at(b"6", 5).unwrap_err();
     assert!(is_disk_full(&error) && !is_out_of_descriptors(&error), "{error}");
     assert!(disk.remove_file(Path::new(FILE)).is_err());
-    disk.set_refusal(SimDiskRefusal::Nothing);
+    disk.set_refusal(SimDiskFailureMode::Nothing);
     file.write_at(b"6", 5).unwrap();
     assert_eq!(read_file(&disk, FILE), b"123456");
 }
@@ -360,9 +360,9 @@ fn injected_refusal_applies_regardless_of_free_space() {
 #[test]
 fn disk_calls_from_a_forbidden_thread_are_recorded() {
     let (disk, file) = disk_with_file(1, b"1234");
-    assert_eq!(disk.blocking_thread(), DiskThread::Runtime);
+    assert_eq!(disk.blocking_thread(), DiskIoThreadMode::Runtime);
     disk.set_blocking();
-    assert_eq!(disk.blocking_thread(), DiskThread::Blocking);
+    assert_eq!(disk.blocking_thread(), DiskIoThreadMode::Blocking);
     disk.forbid_current_thread();
     std::thread::scope(|scope| {
         scope.spawn(|| file.sync_data().unwrap());

@@ -50,14 +50,14 @@ struct SimNetworkState {
     cuts: BTreeMap<(String, String), Instant>,
     /// Links on which segments take longer, and by how much.
     delays: BTreeMap<(String, String), Duration>,
-    bandwidth_limits: BTreeMap<(String, String), BandwidthLimit>,
+    bandwidth_limits: BTreeMap<(String, String), SimLinkBandwidth>,
     /// Both pipes of each connection that is not over.
     connections: Vec<[Arc<SimPipe>; 2]>,
     next_port: u16,
 }
 
 /// A link that sends one segment after the other.
-struct BandwidthLimit {
+struct SimLinkBandwidth {
     bytes_per_second: u32,
     /// When the last of them has left.
     free_at: Instant,
@@ -126,7 +126,7 @@ impl SimNetwork {
         match bytes_per_second {
             Some(bytes_per_second) => {
                 let free_at = Instant::now();
-                state.bandwidth_limits.insert(link, BandwidthLimit { bytes_per_second, free_at });
+                state.bandwidth_limits.insert(link, SimLinkBandwidth { bytes_per_second, free_at });
             }
             None => drop(state.bandwidth_limits.remove(&link)),
         }
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn bytes_arrive_delayed_and_in_order() {
+    async fn sim_network_delivers_bytes_delayed_and_in_order() {
         let fabric = SimNetwork::new(1);
         let (mut a, mut b) = connected_pair(&fabric).await;
         let sent: Vec<u8> = (0..200_000_u32).map(|n| n.to_be_bytes()[3]).collect();
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn link_delay_applies_in_one_direction() {
+    async fn sim_link_delay_applies_in_one_direction() {
         let fabric = SimNetwork::new(1);
         let (mut a, mut b) = connected_pair(&fabric).await;
         fabric.set_link_delay("a", "b", Duration::from_millis(100));
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_cut_holds_bytes_until_it_heals() {
+    async fn sim_network_partition_holds_bytes_until_it_heals() {
         let fabric = SimNetwork::new(2);
         let (mut a, mut b) = connected_pair(&fabric).await;
         fabric.cut_link("a", "b");
@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_long_cut_breaks_the_connection() {
+    async fn long_sim_network_partition_breaks_the_connection() {
         let fabric = SimNetwork::new(3);
         let (mut a, mut b) = connected_pair(&fabric).await;
         fabric.partition("a", "b");
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_full_pipe_makes_its_writer_wait() {
+    async fn full_sim_network_connection_blocks_its_writer() {
         let fabric = SimNetwork::new(4);
         let (mut a, mut b) = connected_pair(&fabric).await;
         let bytes = vec![7; steadfast_codec::limits::SIM_PIPE_BYTES + 1];
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn host_crash_closes_its_listeners_and_connections() {
+    async fn sim_host_crash_closes_its_listeners_and_connections() {
         let fabric = SimNetwork::new(5);
         let (mut a, mut b) = connected_pair(&fabric).await;
         fabric.crash_host("b");
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn connecting_over_a_cut_hangs_and_then_times_out() {
+    async fn sim_connect_across_a_partition_hangs_and_then_times_out() {
         let fabric = SimNetwork::new(6);
         let mut listener = fabric.host_network("b").listen(&PeerAddress("b:0".into())).await.unwrap();
         let (a, address) = (fabric.host_network("a"), listener.address());

@@ -5,10 +5,10 @@
 use steadfast_codec::types::{Key, Value};
 
 use super::get::NOT_FOUND;
-use crate::commands::args::{ArgParser, SYNTAX_ERROR, parse_integer};
+use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::Cost;
 use crate::commands::number::parse_float;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -124,7 +124,7 @@ pub(crate) const BF_LOAD: CommandSpec = CommandSpec {
 };
 
 /// Adds items until the filter is full; the reply then ends with the error. `new` is for a missing filter.
-fn add_items(key: Key, new: Option<BloomHeader>, items: Vec<Value>) -> WriteFn {
+fn add_items(key: Key, new: Option<BloomHeader>, items: Vec<Value>) -> WriteCommandFn {
     Box::new(move |edit| {
         edit.update_collection(&key, |filter: &mut Bloom| {
             if filter.records().is_empty() {
@@ -142,7 +142,7 @@ fn add_items(key: Key, new: Option<BloomHeader>, items: Vec<Value>) -> WriteFn {
 }
 
 /// Takes an error rate, and returns how often 1 must be halved to reach it. Halving is exact; a logarithm is not.
-fn parse_error_rate(args: &mut ArgParser<'_>) -> Result<u8, Failure> {
+fn parse_error_rate(args: &mut RedisArgParser<'_>) -> Result<u8, Failure> {
     let rate = parse_float(args.next_bytes()?).or(Err("bad error rate"))?;
     if rate <= 0.0 || 1.0 <= rate {
         return Err("error rate must be in the range (0.000000, 1.000000)".into());
@@ -152,14 +152,14 @@ fn parse_error_rate(args: &mut ArgParser<'_>) -> Result<u8, Failure> {
     Ok((2..HASHES_MAX).find(is_enough).unwrap_or(HASHES_MAX))
 }
 
-fn parse_capacity(args: &mut ArgParser<'_>) -> Result<u64, Failure> {
+fn parse_capacity(args: &mut RedisArgParser<'_>) -> Result<u64, Failure> {
     match u64::try_from(parse_integer(args.next_bytes()?).ok_or("bad capacity")?) {
         Ok(capacity @ 1..=CAPACITY_MAX) => Ok(capacity),
         _ => Err(format!("capacity must be in the range [1, {CAPACITY_MAX}]").into()),
     }
 }
 
-fn parse_expansion(args: &mut ArgParser<'_>) -> Result<u16, Failure> {
+fn parse_expansion(args: &mut RedisArgParser<'_>) -> Result<u16, Failure> {
     let arg = args.next_bytes().or(Err("no expansion"))?;
     match u16::try_from(parse_integer(arg).ok_or("bad expansion")?) {
         Ok(expansion @ ..=EXPANSION_MAX) => Ok(expansion),

@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use steadfast_codec::types::{LogTime, Value};
 
 use super::HashReadView;
-use crate::commands::args::{ArgParser, ExpiryTime, MILLISECOND_MS, NOT_AN_INTEGER, SECOND_MS, parse_integer};
+use crate::commands::args::{ExpiryTime, MILLISECOND_MS, NOT_AN_INTEGER, RedisArgParser, SECOND_MS, parse_integer};
 use crate::commands::cost::Cost;
 use crate::commands::key::expire::ExpireCondition;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadFn, WriteFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
 use crate::entry::call::CallReply;
 use crate::failure::{Failure, FailureKind};
 use crate::permissions::AclCategory;
@@ -109,7 +109,7 @@ pub(crate) const HGETEX: CommandSpec = CommandSpec {
     keys: KeySpec::FIRST,
     cost: Cost::KEYS,
     handler: CommandHandler::Write(|args| {
-        let (key, asked) = (args.next_key()?, FieldExpiryOptions::parse(args, FieldListKind::Names)?);
+        let (key, asked) = (args.next_key()?, FieldExpiryOptions::parse(args, HashFieldArgsKind::Names)?);
         Ok(Box::new(move |edit| {
             let (now, mut room) = (edit.now(), edit.reply_budget());
             let values = edit.update_collection(&key, |hash: &mut Hash| {
@@ -162,7 +162,7 @@ pub(crate) const HSETEX: CommandSpec = CommandSpec {
     keys: KeySpec::FIRST,
     cost: Cost::KEYS,
     handler: CommandHandler::Write(|args| {
-        let (key, asked) = (args.next_key()?, FieldExpiryOptions::parse(args, FieldListKind::Pairs)?);
+        let (key, asked) = (args.next_key()?, FieldExpiryOptions::parse(args, HashFieldArgsKind::Pairs)?);
         Ok(Box::new(move |edit| {
             let (now, (pairs, _)) = (edit.now(), asked.fields.as_chunks());
             let may = edit.update_collection(&key, |hash: &mut Hash| {
@@ -206,7 +206,11 @@ fn set_field_deadline(hash: &mut Hash, field: &[u8], end: LogTime, now: LogTime)
     }
 }
 
-fn parse_hexpire(args: &mut ArgParser<'_>, unit_ms: i64, of: fn(i64) -> ExpiryTime) -> Result<WriteFn, Failure> {
+fn parse_hexpire(
+    args: &mut RedisArgParser<'_>,
+    unit_ms: i64,
+    of: fn(i64) -> ExpiryTime,
+) -> Result<WriteCommandFn, Failure> {
     if args.remaining() < 5 {
         return Err(args.arity_error());
     }
@@ -221,7 +225,7 @@ fn parse_hexpire(args: &mut ArgParser<'_>, unit_ms: i64, of: fn(i64) -> ExpiryTi
             }
             b"FIELDS" => {
                 let none = "Parameter `numFields` should be greater than 0";
-                fields = Some(parse_counted_fields(args, none, FieldListKind::Names)?);
+                fields = Some(parse_counted_fields(args, none, HashFieldArgsKind::Names)?);
             }
             option => {
                 let option = ExpireCondition::from_option(option).ok_or_else(|| unknown_argument_error(arg))?;
@@ -248,7 +252,7 @@ fn parse_hexpire(args: &mut ArgParser<'_>, unit_ms: i64, of: fn(i64) -> ExpiryTi
     }))
 }
 
-fn parse_httl(args: &mut ArgParser<'_>, show: fn(u64, u64) -> u64) -> Result<ReadFn, Failure> {
+fn parse_httl(args: &mut RedisArgParser<'_>, show: fn(u64, u64) -> u64) -> Result<ReadCommandFn, Failure> {
     let (key, fields) = (args.next_key()?, parse_trailing_fields(args)?);
     Ok(Box::new(move |view| {
         let (hash, now) = (HashReadView::find(view, &key)?, view.now());
@@ -262,7 +266,7 @@ fn parse_httl(args: &mut ArgParser<'_>, show: fn(u64, u64) -> u64) -> Result<Rea
 }
 
 /// Parses the remaining arguments: `FIELDS`, a count, and that many fields.
-fn parse_trailing_fields(args: &mut ArgParser<'_>) -> Result<Vec<Value>, Failure> {
+fn parse_trailing_fields(args: &mut RedisArgParser<'_>) -> Result<Vec<Value>, Failure> {
     if args.remaining() < 3 {
         return Err(args.arity_error());
     }
@@ -279,7 +283,7 @@ fn parse_trailing_fields(args: &mut ArgParser<'_>) -> Result<Vec<Value>, Failure
 
 /// What follows the field count.
 #[derive(Clone, Copy, Debug)]
-enum FieldListKind {
+enum HashFieldArgsKind {
     Names = 1,
     Pairs = 2,
 }
@@ -293,9 +297,9 @@ fn unknown_argument_error(arg: &[u8]) -> Failure {
 
 /// Parses a count and that many fields. Options may follow.
 fn parse_counted_fields(
-    args: &mut ArgParser<'_>,
+    args: &mut RedisArgParser<'_>,
     none: &'static str,
-    width: FieldListKind,
+    width: HashFieldArgsKind,
 ) -> Result<Vec<Value>, Failure> {
     let count = parse_integer(args.next_bytes()?).filter(|count| 0 < *count).ok_or(none)?;
     let words = usize::try_from(count).unwrap_or(usize::MAX).saturating_mul(width as usize);
@@ -305,7 +309,7 @@ fn parse_counted_fields(
     (0..words).map(|_| args.next_value()).collect()
 }
 
-fn parse_expiry(args: &mut ArgParser<'_>, unit_ms: i64, of: fn(i64) -> ExpiryTime) -> Result<ExpiryTime, Failure> {
+fn parse_expiry(args: &mut RedisArgParser<'_>, unit_ms: i64, of: fn(i64) -> ExpiryTime) -> Result<ExpiryTime, Failure> {
     let time = parse_integer(args.next_bytes()?).ok_or(NOT_AN_INTEGER)?;
     if time < 0 {
         return Err(Failure::invalid_argument("invalid expire time, must be >= 0"));
@@ -347,7 +351,7 @@ struct FieldExpiryOptions {
 }
 
 impl FieldExpiryOptions {
-    fn parse(args: &mut ArgParser<'_>, width: FieldListKind) -> Result<Self, Failure> {
+    fn parse(args: &mut RedisArgParser<'_>, width: HashFieldArgsKind) -> Result<Self, Failure> {
         if args.remaining() < 2 + width as usize {
             return Err(args.arity_error());
         }
@@ -362,14 +366,14 @@ impl FieldExpiryOptions {
                 (b"FIELDS", _) => {
                     fields = Some(parse_counted_fields(args, "invalid number of fields", width)?);
                 }
-                (b"FNX" | b"FXX", FieldListKind::Pairs) if must_exist.is_some() => {
+                (b"FNX" | b"FXX", HashFieldArgsKind::Pairs) if must_exist.is_some() => {
                     return Err("Only one of FXX or FNX arguments can be specified".into());
                 }
-                (b"FNX", FieldListKind::Pairs) => must_exist = Some(false),
-                (b"FXX", FieldListKind::Pairs) => must_exist = Some(true),
-                (b"PERSIST", FieldListKind::Names) if expiry.is_none() => expiry = Some(FieldExpiry::Persist),
-                (b"KEEPTTL", FieldListKind::Pairs) if expiry.is_none() => expiry = Some(FieldExpiry::Keep),
-                (b"PERSIST", FieldListKind::Names) | (b"KEEPTTL", FieldListKind::Pairs) => {
+                (b"FNX", HashFieldArgsKind::Pairs) => must_exist = Some(false),
+                (b"FXX", HashFieldArgsKind::Pairs) => must_exist = Some(true),
+                (b"PERSIST", HashFieldArgsKind::Names) if expiry.is_none() => expiry = Some(FieldExpiry::Persist),
+                (b"KEEPTTL", HashFieldArgsKind::Pairs) if expiry.is_none() => expiry = Some(FieldExpiry::Keep),
+                (b"PERSIST", HashFieldArgsKind::Names) | (b"KEEPTTL", HashFieldArgsKind::Pairs) => {
                     return Err(conflicting_expiry_error(width));
                 }
                 _ if is_end && expiry.is_some() => return Err(conflicting_expiry_error(width)),
@@ -385,8 +389,8 @@ impl FieldExpiryOptions {
     }
 }
 
-fn conflicting_expiry_error(width: FieldListKind) -> Failure {
-    let last = if matches!(width, FieldListKind::Names) { "PERSIST" } else { "KEEPTTL" };
+fn conflicting_expiry_error(width: HashFieldArgsKind) -> Failure {
+    let last = if matches!(width, HashFieldArgsKind::Names) { "PERSIST" } else { "KEEPTTL" };
     let why = format!("Only one of EX, PX, EXAT, PXAT or {last} arguments can be specified");
     Failure::from(why)
 }

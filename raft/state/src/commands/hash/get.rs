@@ -3,16 +3,16 @@
 use steadfast_codec::types::Key;
 
 use super::HashReadView;
-use crate::commands::args::ArgParser;
+use crate::commands::args::RedisArgParser;
 use crate::commands::cost::Cost;
-use crate::commands::scan::MemberSource;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadFn, scan};
+use crate::commands::scan::ScannedCollection;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, scan};
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::ReadView;
+use crate::keyspace::KeyspaceReadView;
 use crate::permissions::AclCategory;
 use crate::values::map::FieldPair;
-use crate::values::sequence::ItemRef;
+use crate::values::sequence::SequenceItemRef;
 
 const TOO_LARGE_HINT: &str = "read it in parts with HSCAN";
 
@@ -131,7 +131,7 @@ pub(crate) const HSTRLEN: CommandSpec = CommandSpec {
         Ok(Box::new(move |view| {
             let hash = HashReadView::find(view, &key)?;
             let value = hash.and_then(|hash| hash.get(field.as_bytes()));
-            Ok(CallReply::from_count(value.map_or(0, ItemRef::len)))
+            Ok(CallReply::from_count(value.map_or(0, SequenceItemRef::len)))
         }))
     }),
     ..HGET
@@ -161,18 +161,18 @@ pub(crate) const HSCAN: CommandSpec = CommandSpec {
     }),
 };
 
-fn find_field_names<'a>(view: &'a ReadView<'_>, key: &Key) -> Result<Option<MemberSource<'a>>, Failure> {
-    Ok(HashReadView::find(view, key)?.map(MemberSource::Fields))
+fn find_field_names<'a>(view: &'a KeyspaceReadView<'_>, key: &Key) -> Result<Option<ScannedCollection<'a>>, Failure> {
+    Ok(HashReadView::find(view, key)?.map(ScannedCollection::Fields))
 }
 
-fn value_reply(value: Option<ItemRef<'_>>) -> CallReply {
+fn value_reply(value: Option<SequenceItemRef<'_>>) -> CallReply {
     value.map_or(CallReply::Nil, |value| CallReply::Bytes(value.to_bytes()))
 }
 
 fn parse_hkeys_or_hvals(
-    args: &mut ArgParser<'_>,
-    part: for<'a> fn(FieldPair<'a>) -> ItemRef<'a>,
-) -> Result<ReadFn, Failure> {
+    args: &mut RedisArgParser<'_>,
+    part: for<'a> fn(FieldPair<'a>) -> SequenceItemRef<'a>,
+) -> Result<ReadCommandFn, Failure> {
     let key = args.next_key()?;
     Ok(Box::new(move |view| {
         let (hash, mut room) = (HashReadView::find(view, &key)?, view.reply_budget());

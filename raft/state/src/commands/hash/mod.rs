@@ -7,19 +7,19 @@ pub mod set;
 use steadfast_codec::types::{Key, LogTime};
 
 use crate::failure::Failure;
-use crate::keyspace::ReadView;
+use crate::keyspace::KeyspaceReadView;
 use crate::values::hash::Hash;
 use crate::values::map::{FieldMap, FieldPair};
-use crate::values::sequence::ItemRef;
+use crate::values::sequence::SequenceItemRef;
 
 #[derive(Clone, Copy, Debug)]
 pub struct HashReadView<'a> {
     hash: &'a Hash,
-    view: &'a ReadView<'a>,
+    view: &'a KeyspaceReadView<'a>,
 }
 
 impl<'a> HashReadView<'a> {
-    pub(crate) fn find(view: &'a ReadView<'_>, key: &Key) -> Result<Option<Self>, Failure> {
+    pub(crate) fn find(view: &'a KeyspaceReadView<'_>, key: &Key) -> Result<Option<Self>, Failure> {
         Ok(view.get_typed::<Hash>(key)?.map(|hash| Self { hash, view }))
     }
 
@@ -44,7 +44,7 @@ impl<'a> HashReadView<'a> {
         self.hash.field_deadline(field)
     }
 
-    pub(crate) fn get(self, field: &[u8]) -> Option<ItemRef<'a>> {
+    pub(crate) fn get(self, field: &[u8]) -> Option<SequenceItemRef<'a>> {
         self.hash.fields.get(field).filter(|_| self.is_live(field))
     }
 

@@ -2,15 +2,15 @@
 
 use steadfast_codec::types::Value;
 
-use crate::commands::args::{ArgParser, parse_integer};
+use crate::commands::args::{RedisArgParser, parse_integer};
 use crate::commands::cost::Cost;
 use crate::commands::number::{add_decimals, parse_long_double};
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::hash::Hash;
-use crate::values::sequence::ItemRef;
+use crate::values::sequence::SequenceItemRef;
 
 pub(crate) const HSET: CommandSpec = CommandSpec {
     name: "HSET",
@@ -106,7 +106,7 @@ pub(crate) const HINCRBYFLOAT: CommandSpec = CommandSpec {
         Ok(Box::new(move |edit| {
             let now = edit.now();
             let sum = edit.update_collection(&key, |hash: &mut Hash| {
-                let before = hash.get(field.as_bytes(), now).map_or(&b"0"[..], ItemRef::bytes);
+                let before = hash.get(field.as_bytes(), now).map_or(&b"0"[..], SequenceItemRef::bytes);
                 parse_long_double(before).map_err(|_no_number| "hash value is not a float")?;
                 let sum = add_decimals(before, by.as_bytes())?;
                 hash.set_keep_ttl(field.as_bytes(), sum.as_bytes(), now);
@@ -118,7 +118,7 @@ pub(crate) const HINCRBYFLOAT: CommandSpec = CommandSpec {
     ..HINCRBY
 };
 
-fn parse_hset(args: &mut ArgParser<'_>, reply: fn(usize) -> CallReply) -> Result<WriteFn, Failure> {
+fn parse_hset(args: &mut RedisArgParser<'_>, reply: fn(usize) -> CallReply) -> Result<WriteCommandFn, Failure> {
     let (key, pairs) = (args.next_key()?, args.remaining_pairs()?);
     Ok(Box::new(move |edit| {
         let now = edit.now();

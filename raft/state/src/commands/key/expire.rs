@@ -2,12 +2,12 @@
 
 use steadfast_codec::types::{Key, LogTime};
 
-use crate::commands::args::{ArgParser, ExpiryTime, MILLISECOND_MS, SECOND_MS, truncate_for_error};
+use crate::commands::args::{ExpiryTime, MILLISECOND_MS, RedisArgParser, SECOND_MS, truncate_for_error};
 use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::CallReply;
 use crate::failure::{Failure, FailureKind};
-use crate::keyspace::WriteView;
+use crate::keyspace::KeyspaceWriteView;
 use crate::permissions::AclCategory;
 
 pub(crate) const EXPIRE: CommandSpec = CommandSpec {
@@ -71,7 +71,7 @@ impl ExpireCondition {
         })
     }
 
-    fn parse(args: &mut ArgParser<'_>) -> Result<Self, Failure> {
+    fn parse(args: &mut RedisArgParser<'_>) -> Result<Self, Failure> {
         let mut only = Self::default();
         while 0 < args.remaining() {
             let option = truncate_for_error(args.next_bytes()?);
@@ -105,7 +105,11 @@ impl ExpireCondition {
     }
 }
 
-fn parse_expire(args: &mut ArgParser<'_>, unit_ms: i64, of: fn(i64) -> ExpiryTime) -> Result<WriteFn, Failure> {
+fn parse_expire(
+    args: &mut RedisArgParser<'_>,
+    unit_ms: i64,
+    of: fn(i64) -> ExpiryTime,
+) -> Result<WriteCommandFn, Failure> {
     let (key, moment) = (args.next_key()?, args.next_expiry(unit_ms, of)?);
     let only = ExpireCondition::parse(args)?;
     Ok(Box::new(move |edit| {
@@ -120,7 +124,7 @@ fn parse_expire(args: &mut ArgParser<'_>, unit_ms: i64, of: fn(i64) -> ExpiryTim
 }
 
 /// Sets or clears the deadline of an existing key. A deadline in the past deletes it.
-pub(crate) fn set_deadline(edit: &mut WriteView<'_>, key: &Key, deadline: Option<LogTime>) {
+pub(crate) fn set_deadline(edit: &mut KeyspaceWriteView<'_>, key: &Key, deadline: Option<LogTime>) {
     if deadline.is_some_and(|deadline| deadline <= edit.now()) {
         edit.remove(key);
     } else if deadline.is_none() {

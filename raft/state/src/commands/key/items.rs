@@ -6,7 +6,7 @@ use crate::entry::call::CallReply;
 use crate::permissions::AclCategory;
 use crate::values::collection::Collection;
 use crate::values::map::FieldPair;
-use crate::values::sequence::ItemRef;
+use crate::values::sequence::SequenceItemRef;
 use crate::values::zset::decode_score;
 
 pub(crate) const ITEMS: CommandSpec = CommandSpec {
@@ -28,7 +28,7 @@ pub(crate) const ITEMS: CommandSpec = CommandSpec {
                 Collection::List(list) => {
                     let start = usize::try_from(place).unwrap_or(usize::MAX).min(list.len());
                     let mut room = bytes;
-                    let fits = |item: &ItemRef<'_>| {
+                    let fits = |item: &SequenceItemRef<'_>| {
                         let fits = 0 < room;
                         room = room.saturating_sub(item.len());
                         fits
@@ -39,14 +39,14 @@ pub(crate) const ITEMS: CommandSpec = CommandSpec {
                     (items, if next == list.len() { 0 } else { next as u64 })
                 }
                 Collection::Hash(hash) => {
-                    let value = |value: ItemRef<'_>| Some(CallReply::Bytes(value.to_bytes()));
+                    let value = |value: SequenceItemRef<'_>| Some(CallReply::Bytes(value.to_bytes()));
                     let has = |name: &[u8]| hash.field_deadline(name).is_none_or(|end| view.is_live(end));
                     render_page(hash.fields().scan(place, count, bytes), has, value)
                 }
                 Collection::Set(set) => render_page(set.scan(place, count, bytes), |_| true, |_| None),
                 Collection::SortedSet(set) => {
-                    let score = |score: ItemRef<'_>| number::format_float(decode_score(score.bytes()));
-                    let score = |it: ItemRef<'_>| Some(CallReply::Number(score(it)));
+                    let score = |score: SequenceItemRef<'_>| number::format_float(decode_score(score.bytes()));
+                    let score = |it: SequenceItemRef<'_>| Some(CallReply::Number(score(it)));
                     render_page(set.by_name().scan(place, count, bytes), |_| true, score)
                 }
                 Collection::Bloom(filter) => {
@@ -82,7 +82,7 @@ pub(crate) const ITEMS: CommandSpec = CommandSpec {
 fn render_page(
     (page, next): (Vec<FieldPair<'_>>, u64),
     has: impl Fn(&[u8]) -> bool,
-    value: impl Fn(ItemRef<'_>) -> Option<CallReply>,
+    value: impl Fn(SequenceItemRef<'_>) -> Option<CallReply>,
 ) -> (Vec<CallReply>, u64) {
     let shown = |pair: FieldPair<'_>| std::iter::once(CallReply::Bytes(pair.name.to_bytes())).chain(value(pair.value));
     (page.into_iter().filter(|pair| has(pair.name.bytes())).flat_map(shown).collect(), next)

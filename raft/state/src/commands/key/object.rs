@@ -5,7 +5,7 @@ use crate::commands::cost::Cost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::CallReply;
 use crate::keyspace::accounted_bytes;
-use crate::keyspace::stored::StoredKey;
+use crate::keyspace::stored::StoredKeyValue;
 use crate::permissions::AclCategory;
 use crate::values::collection::Collection;
 use crate::values::map::{FieldMap, FieldPair};
@@ -63,9 +63,9 @@ pub(crate) const MEMORY: CommandSpec = CommandSpec {
     }),
 };
 
-fn object_encoding(stored: &StoredKey) -> &'static str {
+fn object_encoding(stored: &StoredKeyValue) -> &'static str {
     let collection = match stored {
-        StoredKey::String(plain) => {
+        StoredKeyValue::String(plain) => {
             let value = plain.value_bytes();
             return match value.len() {
                 _ if parse_integer(value).is_some() => "int",
@@ -73,7 +73,7 @@ fn object_encoding(stored: &StoredKey) -> &'static str {
                 _ => "raw",
             };
         }
-        StoredKey::Collection(collected) => &collected.collection,
+        StoredKeyValue::Collection(collected) => &collected.collection,
     };
     let is_small = |pair: FieldPair<'_>| pair.name.len() <= PACKED_BYTES_MAX && pair.value.len() <= PACKED_BYTES_MAX;
     let is_packed = |map: &FieldMap| map.len() <= PACKED_ITEMS_MAX && map.iter().all(is_small);

@@ -7,7 +7,7 @@ use crate::commands::cost::Cost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::WriteView;
+use crate::keyspace::KeyspaceWriteView;
 use crate::permissions::AclCategory;
 
 pub(crate) const RENAME: CommandSpec = CommandSpec {
@@ -61,7 +61,7 @@ pub(crate) const COPY: CommandSpec = CommandSpec {
     }),
 };
 
-fn rename_key(edit: &mut WriteView<'_>, from: &Key, to: &Key, replace: bool) -> Result<bool, Failure> {
+fn rename_key(edit: &mut KeyspaceWriteView<'_>, from: &Key, to: &Key, replace: bool) -> Result<bool, Failure> {
     if edit.get(from).is_none() {
         return Err("no such key".into());
     }
@@ -76,7 +76,7 @@ fn rename_key(edit: &mut WriteView<'_>, from: &Key, to: &Key, replace: bool) -> 
 }
 
 /// Copies a value with its deadline. Returns whether there was one.
-fn copy_key(edit: &mut WriteView<'_>, from: &Key, to: &Key) -> bool {
+fn copy_key(edit: &mut KeyspaceWriteView<'_>, from: &Key, to: &Key) -> bool {
     let Some(stored) = edit.get(from) else { return false };
     let (content, deadline) = (stored.content(), stored.deadline());
     edit.put_content(to, content, deadline);

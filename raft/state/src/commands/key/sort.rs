@@ -12,14 +12,14 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use steadfast_codec::types::{Key, Slot};
 
-use crate::commands::args::{ArgParser, SYNTAX_ERROR};
+use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::Cost;
 use crate::commands::hash::HashReadView;
 use crate::commands::number::parse_float;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::{CallReply, RedisCall};
 use crate::failure::{Failure, WRONG_TYPE};
-use crate::keyspace::ReadView;
+use crate::keyspace::KeyspaceReadView;
 use crate::permissions::AclCategory;
 use crate::values::collection::{Collection, KeyContent};
 use crate::values::list::List;
@@ -130,7 +130,7 @@ struct SortItem {
 }
 
 impl SortArgs {
-    fn parse(args: &mut ArgParser<'_>, may_store: bool) -> Result<Self, Failure> {
+    fn parse(args: &mut RedisArgParser<'_>, may_store: bool) -> Result<Self, Failure> {
         let (key, by, get) = (args.next_key()?, None, Vec::new());
         let (limit, destination) = (None, None);
         let mut sort = Self { key, by, get, limit, descending: false, alpha: false, destination };
@@ -151,7 +151,7 @@ impl SortArgs {
         Ok(sort)
     }
 
-    fn build_reply(&self, view: &ReadView<'_>) -> Result<CallReply, Failure> {
+    fn build_reply(&self, view: &KeyspaceReadView<'_>) -> Result<CallReply, Failure> {
         let (mut room, mut told) = (view.reply_budget(), Vec::new());
         for item in self.sorted_items(view, false)? {
             for it in self.project_item(view, &item) {
@@ -163,14 +163,14 @@ impl SortArgs {
     }
 
     /// Returns the reply for an item: itself, or the value of each pattern.
-    fn project_item(&self, view: &ReadView<'_>, item: &Bytes) -> Vec<Option<Bytes>> {
+    fn project_item(&self, view: &KeyspaceReadView<'_>, item: &Bytes) -> Vec<Option<Bytes>> {
         if self.get.is_empty() {
             return vec![Some(item.clone())];
         }
         self.get.iter().map(|pattern| lookup_pattern(view, pattern, item)).collect()
     }
 
-    fn sorted_items(&self, view: &ReadView<'_>, stores: bool) -> Result<Vec<Bytes>, Failure> {
+    fn sorted_items(&self, view: &KeyspaceReadView<'_>, stores: bool) -> Result<Vec<Bytes>, Failure> {
         let Some(stored) = view.get(&self.key) else { return Ok(Vec::new()) };
         let collection = stored.as_collection().ok_or(WRONG_TYPE)?;
         // A pattern without a star disables sorting. A stored result still has a defined order.
@@ -207,7 +207,12 @@ impl SortArgs {
     }
 }
 
-fn to_sort_item(view: &ReadView<'_>, by: Option<&Bytes>, alpha: bool, item: Bytes) -> Result<SortItem, Failure> {
+fn to_sort_item(
+    view: &KeyspaceReadView<'_>,
+    by: Option<&Bytes>,
+    alpha: bool,
+    item: Bytes,
+) -> Result<SortItem, Failure> {
     let text = match by {
         Some(by) => lookup_pattern(view, by, &item),
         None => Some(item.clone()),
@@ -233,7 +238,7 @@ impl SortItem {
 }
 
 /// Resolves a pattern for an item, to a value or a hash field.
-fn lookup_pattern(view: &ReadView<'_>, pattern: &Bytes, item: &Bytes) -> Option<Bytes> {
+fn lookup_pattern(view: &KeyspaceReadView<'_>, pattern: &Bytes, item: &Bytes) -> Option<Bytes> {
     if pattern == SELF_PATTERN {
         return Some(item.clone());
     }

@@ -2,9 +2,9 @@
 
 use steadfast_codec::types::LogTime;
 
-use crate::commands::args::ArgParser;
+use crate::commands::args::RedisArgParser;
 use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn};
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -46,7 +46,7 @@ pub(crate) const PEXPIRETIME: CommandSpec = CommandSpec {
     ..EXPIRETIME
 };
 
-fn parse_ttl(args: &mut ArgParser<'_>, show: fn(i64, i64) -> i64) -> Result<ReadFn, Failure> {
+fn parse_ttl(args: &mut RedisArgParser<'_>, show: fn(i64, i64) -> i64) -> Result<ReadCommandFn, Failure> {
     let key = args.next_key()?;
     Ok(Box::new(move |view| {
         let ms = |time: LogTime| i64::try_from(time.0).unwrap_or(i64::MAX);

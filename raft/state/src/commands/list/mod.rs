@@ -1,6 +1,6 @@
 //! Commands on lists.
 
-use super::args::{ArgParser, SYNTAX_ERROR};
+use super::args::{RedisArgParser, SYNTAX_ERROR};
 use crate::failure::Failure;
 use crate::values::list::ListEnd;
 
@@ -11,7 +11,7 @@ pub mod push;
 
 impl ListEnd {
     /// Takes `LEFT` or `RIGHT`.
-    fn parse(args: &mut ArgParser<'_>) -> Result<Self, Failure> {
+    fn parse(args: &mut RedisArgParser<'_>) -> Result<Self, Failure> {
         match args.next_option().as_deref() {
             Some("LEFT") => Ok(Self::Left),
             Some("RIGHT") => Ok(Self::Right),

@@ -2,14 +2,14 @@
 
 use steadfast_codec::types::Key;
 
-use crate::commands::args::{ArgParser, SYNTAX_ERROR, parse_block_timeout, parse_integer};
+use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_block_timeout, parse_integer};
 use crate::commands::cost::Cost;
 use crate::commands::key::expire::set_deadline;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::WriteView;
-use crate::keyspace::stored::StoredKey;
+use crate::keyspace::KeyspaceWriteView;
+use crate::keyspace::stored::StoredKeyValue;
 use crate::permissions::AclCategory;
 use crate::values::list::{List, ListEnd};
 
@@ -119,7 +119,7 @@ pub(crate) const BRPOPLPUSH: CommandSpec = CommandSpec {
 };
 
 /// Parses an optional `COUNT` and its number.
-pub(crate) fn parse_count(args: &mut ArgParser<'_>) -> Result<usize, Failure> {
+pub(crate) fn parse_count(args: &mut RedisArgParser<'_>) -> Result<usize, Failure> {
     match args.next_option().as_deref() {
         None => Ok(1),
         Some("COUNT") if 0 < args.remaining() => {
@@ -132,7 +132,7 @@ pub(crate) fn parse_count(args: &mut ArgParser<'_>) -> Result<usize, Failure> {
     }
 }
 
-fn parse_pop(args: &mut ArgParser<'_>, end: ListEnd) -> Result<WriteFn, Failure> {
+fn parse_pop(args: &mut RedisArgParser<'_>, end: ListEnd) -> Result<WriteCommandFn, Failure> {
     let (key, count) = (args.next_key()?, args.next_optional_count()?);
     Ok(Box::new(move |edit| {
         if edit.get_typed::<List>(&key)?.is_none() {
@@ -146,7 +146,7 @@ fn parse_pop(args: &mut ArgParser<'_>, end: ListEnd) -> Result<WriteFn, Failure>
     }))
 }
 
-fn parse_lmpop(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
+fn parse_lmpop(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
     let none = "numkeys should be greater than 0";
     let keys = args.next_counted_keys(none.into(), none.into(), SYNTAX_ERROR)?;
     args.expect_arg_after_keys(&keys)?;
@@ -159,7 +159,7 @@ fn parse_lmpop(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
     }))
 }
 
-fn parse_blocking_pop(args: &mut ArgParser<'_>, end: ListEnd) -> Result<WriteFn, Failure> {
+fn parse_blocking_pop(args: &mut RedisArgParser<'_>, end: ListEnd) -> Result<WriteCommandFn, Failure> {
     let keys = args.keys_before_timeout()?;
     Ok(Box::new(move |edit| {
         let Some(key) = edit.first_existing::<List>(&keys)? else { return Ok(CallReply::Nil) };
@@ -169,7 +169,12 @@ fn parse_blocking_pop(args: &mut ArgParser<'_>, end: ListEnd) -> Result<WriteFn,
 }
 
 /// Pops up to this many items from an end of an existing list, outermost first.
-fn pop_items(edit: &mut WriteView<'_>, key: &Key, end: ListEnd, count: usize) -> Result<Vec<CallReply>, Failure> {
+fn pop_items(
+    edit: &mut KeyspaceWriteView<'_>,
+    key: &Key,
+    end: ListEnd,
+    count: usize,
+) -> Result<Vec<CallReply>, Failure> {
     let mut room = edit.reply_budget();
     edit.set_event_name(if end == ListEnd::Left { "LPOP" } else { "RPOP" }).update_collection(key, |list: &mut List| {
         let taken = list.range_at_end(end, count);
@@ -184,19 +189,19 @@ fn pop_items(edit: &mut WriteView<'_>, key: &Key, end: ListEnd, count: usize) ->
     })
 }
 
-fn parse_lmove(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
+fn parse_lmove(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
     let (from, to) = (args.next_key()?, args.next_key()?);
     let (first, second) = (ListEnd::parse(args)?, ListEnd::parse(args)?);
     Ok(Box::new(move |edit| move_item(edit, (&from, first), (&to, second))))
 }
 
-fn parse_rpoplpush(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
+fn parse_rpoplpush(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
     let (from, to) = (args.next_key()?, args.next_key()?);
     Ok(Box::new(move |edit| move_item(edit, (&from, ListEnd::Right), (&to, ListEnd::Left))))
 }
 
 fn move_item(
-    edit: &mut WriteView<'_>,
+    edit: &mut KeyspaceWriteView<'_>,
     (from, first): (&Key, ListEnd),
     (to, second): (&Key, ListEnd),
 ) -> Result<CallReply, Failure> {
@@ -204,7 +209,7 @@ fn move_item(
         return Ok(CallReply::Nil);
     }
     let is_only_item = edit.get_typed::<List>(to)?.is_some_and(|list| from == to && list.len() == 1);
-    let deadline = edit.get(to).and_then(StoredKey::deadline);
+    let deadline = edit.get(to).and_then(StoredKeyValue::deadline);
     let Some(CallReply::Bytes(item)) = pop_items(edit, from, first, 1)?.pop() else {
         return Ok(CallReply::Nil);
     };
@@ -216,7 +221,7 @@ fn move_item(
         },
     )?;
     // The key was gone for a moment, and its time to live with it.
-    if is_only_item && edit.get(to).and_then(StoredKey::deadline) != deadline {
+    if is_only_item && edit.get(to).and_then(StoredKeyValue::deadline) != deadline {
         set_deadline(edit, to, deadline);
     }
     Ok(CallReply::Bytes(item))

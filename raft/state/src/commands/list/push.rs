@@ -1,8 +1,8 @@
 //! Pushing items onto lists.
 
-use crate::commands::args::ArgParser;
+use crate::commands::args::RedisArgParser;
 use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -41,7 +41,7 @@ pub(crate) const RPUSHX: CommandSpec = CommandSpec {
     ..RPUSH
 };
 
-fn parse_push(args: &mut ArgParser<'_>, end: ListEnd, creates: bool) -> Result<WriteFn, Failure> {
+fn parse_push(args: &mut RedisArgParser<'_>, end: ListEnd, creates: bool) -> Result<WriteCommandFn, Failure> {
     let (key, items) = (args.next_key()?, args.remaining_values()?);
     Ok(Box::new(move |edit| {
         if !creates && edit.get_typed::<List>(&key)?.is_none() {

@@ -2,16 +2,16 @@
 
 use steadfast_codec::types::Key;
 
-use crate::commands::args::{ArgParser, SYNTAX_ERROR, parse_integer};
+use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadFn, WriteFn};
-use crate::context::{ReplyBudget, VisitBudget};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
+use crate::context::{ItemVisitBudget, ReplyBudget};
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
 use crate::values::collection::KeyContent;
 use crate::values::map::FieldPair;
-use crate::values::sequence::ItemRef;
+use crate::values::sequence::SequenceItemRef;
 use crate::values::set::Set;
 
 pub(crate) const SUNION: CommandSpec = CommandSpec {
@@ -81,7 +81,7 @@ pub(crate) const SINTERCARD: CommandSpec = CommandSpec {
 };
 
 /// Parses the options of `SINTERCARD` and `ZINTERCARD`.
-pub(crate) fn parse_limit(args: &mut ArgParser<'_>) -> Result<usize, Failure> {
+pub(crate) fn parse_limit(args: &mut RedisArgParser<'_>) -> Result<usize, Failure> {
     let mut limit = 0;
     while let Some(option) = args.next_option() {
         if option != "LIMIT" || args.remaining() == 0 {
@@ -94,9 +94,9 @@ pub(crate) fn parse_limit(args: &mut ArgParser<'_>) -> Result<usize, Failure> {
 }
 
 /// Combines several sets, some of which may be missing. Yields each member once.
-type SetCombineFn = for<'a> fn(&[Option<&'a Set>], VisitBudget<'_>) -> Result<Vec<ItemRef<'a>>, Failure>;
+type SetCombineFn = for<'a> fn(&[Option<&'a Set>], ItemVisitBudget<'_>) -> Result<Vec<SequenceItemRef<'a>>, Failure>;
 
-fn parse_combine(args: &mut ArgParser<'_>, combine: SetCombineFn) -> Result<ReadFn, Failure> {
+fn parse_combine(args: &mut RedisArgParser<'_>, combine: SetCombineFn) -> Result<ReadCommandFn, Failure> {
     let keys = args.remaining_keys()?;
     Ok(Box::new(move |view| {
         let sets = find_sets(&keys, |key| view.get_typed(key))?;
@@ -104,13 +104,13 @@ fn parse_combine(args: &mut ArgParser<'_>, combine: SetCombineFn) -> Result<Read
     }))
 }
 
-fn members_reply(members: Vec<ItemRef<'_>>, mut room: ReplyBudget) -> Result<CallReply, Failure> {
+fn members_reply(members: Vec<SequenceItemRef<'_>>, mut room: ReplyBudget) -> Result<CallReply, Failure> {
     let instead = "store them with SUNIONSTORE and its like, and read that in parts with SSCAN";
     let members = members.into_iter().map(|member| room.charge_reply(CallReply::Bytes(member.to_bytes()), instead));
     Ok(CallReply::Set(members.collect::<Result<_, _>>()?))
 }
 
-fn parse_combine_store(args: &mut ArgParser<'_>, combine: SetCombineFn) -> Result<WriteFn, Failure> {
+fn parse_combine_store(args: &mut RedisArgParser<'_>, combine: SetCombineFn) -> Result<WriteCommandFn, Failure> {
     let (destination, keys) = (args.next_key()?, args.remaining_keys()?);
     Ok(Box::new(move |edit| {
         let mut set = Set::default();
@@ -131,11 +131,11 @@ fn find_sets<'a>(
     keys.iter().map(find).collect()
 }
 
-fn iter_members(set: &Set) -> impl Iterator<Item = ItemRef<'_>> {
+fn iter_members(set: &Set) -> impl Iterator<Item = SequenceItemRef<'_>> {
     set.iter().map(|FieldPair { name, .. }| name)
 }
 
-fn union<'a>(sets: &[Option<&'a Set>], mut visits: VisitBudget<'_>) -> Result<Vec<ItemRef<'a>>, Failure> {
+fn union<'a>(sets: &[Option<&'a Set>], mut visits: ItemVisitBudget<'_>) -> Result<Vec<SequenceItemRef<'a>>, Failure> {
     let sets = || sets.iter().copied().flatten();
     visits.charge(sets().map(|set| set.len()).sum())?;
     let mut members: Vec<_> = sets().flat_map(iter_members).collect();
@@ -144,18 +144,26 @@ fn union<'a>(sets: &[Option<&'a Set>], mut visits: VisitBudget<'_>) -> Result<Ve
     Ok(members)
 }
 
-fn intersection<'a>(sets: &[Option<&'a Set>], mut visits: VisitBudget<'_>) -> Result<Vec<ItemRef<'a>>, Failure> {
+fn intersection<'a>(
+    sets: &[Option<&'a Set>],
+    mut visits: ItemVisitBudget<'_>,
+) -> Result<Vec<SequenceItemRef<'a>>, Failure> {
     let all: Option<Vec<&Set>> = sets.iter().copied().collect();
     let smallest = all.iter().flatten().copied().min_by_key(|set| set.len());
     let Some(smallest) = smallest else { return Ok(Vec::new()) };
     visits.charge(smallest.len().saturating_mul(sets.len()))?;
-    let is_common = |member: &ItemRef<'_>| sets.iter().copied().flatten().all(|set| set.contains(member.bytes()));
+    let is_common =
+        |member: &SequenceItemRef<'_>| sets.iter().copied().flatten().all(|set| set.contains(member.bytes()));
     Ok(iter_members(smallest).filter(is_common).collect())
 }
 
-fn difference<'a>(sets: &[Option<&'a Set>], mut visits: VisitBudget<'_>) -> Result<Vec<ItemRef<'a>>, Failure> {
+fn difference<'a>(
+    sets: &[Option<&'a Set>],
+    mut visits: ItemVisitBudget<'_>,
+) -> Result<Vec<SequenceItemRef<'a>>, Failure> {
     let Some(first) = sets.first().copied().flatten() else { return Ok(Vec::new()) };
     visits.charge(first.len().saturating_mul(sets.len()))?;
-    let is_alone = |member: &ItemRef<'_>| !sets[1..].iter().copied().flatten().any(|set| set.contains(member.bytes()));
+    let is_alone =
+        |member: &SequenceItemRef<'_>| !sets[1..].iter().copied().flatten().any(|set| set.contains(member.bytes()));
     Ok(iter_members(first).filter(is_alone).collect())
 }

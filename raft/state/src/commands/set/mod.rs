@@ -6,13 +6,13 @@ pub mod get;
 
 use steadfast_codec::types::Key;
 
-use super::scan::MemberSource;
+use super::scan::ScannedCollection;
 use crate::failure::Failure;
-use crate::keyspace::ReadView;
+use crate::keyspace::KeyspaceReadView;
 use crate::values::set::Set;
 
 impl Set {
-    fn find_members<'a>(view: &'a ReadView<'_>, key: &Key) -> Result<Option<MemberSource<'a>>, Failure> {
-        Ok(view.get_typed::<Self>(key)?.map(|set| MemberSource::Members(set)))
+    fn find_members<'a>(view: &'a KeyspaceReadView<'_>, key: &Key) -> Result<Option<ScannedCollection<'a>>, Failure> {
+        Ok(view.get_typed::<Self>(key)?.map(|set| ScannedCollection::Members(set)))
     }
 }

@@ -4,9 +4,9 @@ use std::ops::Range;
 
 use steadfast_codec::limits;
 
-use crate::commands::args::{ArgParser, SYNTAX_ERROR};
+use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -39,14 +39,14 @@ pub(crate) const XTRIM: CommandSpec = CommandSpec {
         while let Some(option) = args.next_option() {
             match option.as_str() {
                 "MAXLEN" | "MINID" if 0 < args.remaining() => {
-                    TrimOptions::parse_threshold(&mut trimming, &option, args)?
+                    StreamTrimOptions::parse_threshold(&mut trimming, &option, args)?
                 }
                 "LIMIT" if 0 < args.remaining() => limit = Some(parse_trim_limit(args)?),
                 _ => return Err(SYNTAX_ERROR),
             }
         }
         let none = Failure::invalid_argument("syntax error, XTRIM must be called with a trimming strategy");
-        let trim = TrimOptions::with_limit(trimming, limit)?.ok_or(none)?;
+        let trim = StreamTrimOptions::with_limit(trimming, limit)?.ok_or(none)?;
         Ok(Box::new(move |edit| {
             edit.update_collection(&key, |stream: &mut Stream| Ok(CallReply::from_count(trim.apply(stream))))
         }))
@@ -121,7 +121,7 @@ pub(super) const NODE_ENTRIES: usize = 100;
 /// Default limit of entries that one approximate trim removes.
 const TRIM_LIMIT_DEFAULT: usize = 100 * NODE_ENTRIES;
 
-pub(super) fn parse_ids(args: &mut ArgParser<'_>) -> Result<Vec<StreamEntryId>, Failure> {
+pub(super) fn parse_ids(args: &mut RedisArgParser<'_>) -> Result<Vec<StreamEntryId>, Failure> {
     let mut ids = vec![StreamEntryId::parse(args.next_bytes()?, 0)?];
     while 0 < args.remaining() {
         ids.push(StreamEntryId::parse(args.next_bytes()?, 0)?);
@@ -151,7 +151,7 @@ impl XaddIdSpec {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct TrimOptions {
+struct StreamTrimOptions {
     threshold: TrimThreshold,
     is_approximate: bool,
     /// Most entries to remove. 0: no limit.
@@ -164,9 +164,9 @@ enum TrimThreshold {
     MinId(StreamEntryId),
 }
 
-impl TrimOptions {
+impl StreamTrimOptions {
     /// Parses the arguments after `MAXLEN` or `MINID`.
-    fn parse_threshold(trim: &mut Option<Self>, option: &str, args: &mut ArgParser<'_>) -> Result<(), Failure> {
+    fn parse_threshold(trim: &mut Option<Self>, option: &str, args: &mut RedisArgParser<'_>) -> Result<(), Failure> {
         if trim.is_some() {
             return Err(Failure::invalid_argument(
                 "syntax error, MAXLEN and MINID options at the same time are not compatible",
@@ -216,11 +216,11 @@ impl TrimOptions {
     }
 }
 
-fn parse_trim_limit(args: &mut ArgParser<'_>) -> Result<usize, Failure> {
+fn parse_trim_limit(args: &mut RedisArgParser<'_>) -> Result<usize, Failure> {
     usize::try_from(args.next_integer()?).or(Err("The LIMIT argument must be >= 0.".into()))
 }
 
-fn parse_xadd(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
+fn parse_xadd(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
     let key = args.next_key()?;
     if args.remaining() < 3 {
         return Err(args.arity_error());
@@ -230,13 +230,13 @@ fn parse_xadd(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
         let arg = args.next_bytes()?;
         match arg.to_ascii_uppercase().as_slice() {
             b"NOMKSTREAM" => makes = false,
-            b"MAXLEN" if 0 < args.remaining() => TrimOptions::parse_threshold(&mut trimming, "MAXLEN", args)?,
-            b"MINID" if 0 < args.remaining() => TrimOptions::parse_threshold(&mut trimming, "MINID", args)?,
+            b"MAXLEN" if 0 < args.remaining() => StreamTrimOptions::parse_threshold(&mut trimming, "MAXLEN", args)?,
+            b"MINID" if 0 < args.remaining() => StreamTrimOptions::parse_threshold(&mut trimming, "MINID", args)?,
             b"LIMIT" if 0 < args.remaining() => limit = Some(parse_trim_limit(args)?),
             _ => break XaddIdSpec::parse(arg)?,
         }
     };
-    let trim = TrimOptions::with_limit(trimming, limit)?;
+    let trim = StreamTrimOptions::with_limit(trimming, limit)?;
     if args.remaining() < 2 || !args.remaining().is_multiple_of(2) {
         return Err(args.arity_error());
     }
@@ -305,17 +305,19 @@ mod tests {
 
     /// 500 entries, trimmed to about 55.
     #[test]
-    fn approximate_trim_removes_whole_nodes() {
+    fn approximate_stream_trim_removes_only_whole_nodes() {
         let field = [Bytes::from_static(b"f")];
         let mut stream = Stream::default();
         (1..=500).for_each(|ms| stream.append_entry(StreamEntryId::new(ms, 0), &field));
-        let trim = |is_approximate, limit| TrimOptions { threshold: TrimThreshold::MaxLen(55), is_approximate, limit };
+        let trim =
+            |is_approximate, limit| StreamTrimOptions { threshold: TrimThreshold::MaxLen(55), is_approximate, limit };
         assert_eq!(trim(true, 250).apply(&mut stream), 200);
         assert_eq!(trim(true, 0).apply(&mut stream), 200);
         assert_eq!(trim(true, 0).apply(&mut stream), 0);
         assert_eq!(trim(false, 0).apply(&mut stream), 45);
         assert_eq!(stream.first_entry().map(|it| it.id), Some(StreamEntryId::new(446, 0)));
-        let all = TrimOptions { threshold: TrimThreshold::MinId(StreamEntryId::MAX), is_approximate: true, limit: 0 };
+        let all =
+            StreamTrimOptions { threshold: TrimThreshold::MinId(StreamEntryId::MAX), is_approximate: true, limit: 0 };
         assert_eq!((all.apply(&mut stream), stream.len()), (55, 0));
     }
 }

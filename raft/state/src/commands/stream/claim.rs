@@ -7,9 +7,9 @@ use steadfast_codec::types::{Key, LogTime};
 
 use super::add::parse_ids;
 use super::{no_group_error, parse_name};
-use crate::commands::args::{ArgParser, SYNTAX_ERROR, parse_integer};
+use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadFn, WriteFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -109,7 +109,7 @@ fn idle_ms(now: LogTime, then: LogTime) -> u64 {
     now.0.saturating_sub(then.0)
 }
 
-fn parse_xpending_range(args: &mut ArgParser<'_>, key: Key, name: Bytes) -> Result<ReadFn, Failure> {
+fn parse_xpending_range(args: &mut RedisArgParser<'_>, key: Key, name: Bytes) -> Result<ReadCommandFn, Failure> {
     let mut arg = args.next_bytes()?;
     let mut least_idle = 0;
     if arg.eq_ignore_ascii_case(b"IDLE") && 0 < args.remaining() {
@@ -164,10 +164,10 @@ pub(super) fn integer_reply(number: u64) -> CallReply {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct ClaimOptions {
+struct XclaimOptions {
     min_idle_ms: u64,
     /// The delivery time to set, if not now.
-    delivery_time: Option<DeliveryTime>,
+    delivery_time: Option<XclaimDeliveryTime>,
     retry_count: Option<u64>,
     /// Whether entries that are not pending are claimed too.
     force: bool,
@@ -175,20 +175,20 @@ struct ClaimOptions {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum DeliveryTime {
+enum XclaimDeliveryTime {
     /// So many milliseconds ago.
     Ago(i64),
     At(i64),
 }
 
-impl ClaimOptions {
+impl XclaimOptions {
     /// Returns the delivery time of entries claimed now. An invalid time counts as now.
     fn delivered_at(&self, now: LogTime) -> LogTime {
         let now_ms = i64::try_from(now.0).unwrap_or(i64::MAX);
         let given = match self.delivery_time {
             None => now_ms,
-            Some(DeliveryTime::At(ms)) => ms,
-            Some(DeliveryTime::Ago(ms)) => now_ms.saturating_sub(ms),
+            Some(XclaimDeliveryTime::At(ms)) => ms,
+            Some(XclaimDeliveryTime::Ago(ms)) => now_ms.saturating_sub(ms),
         };
         u64::try_from(given).ok().filter(|ms| *ms <= now.0).map_or(now, LogTime)
     }
@@ -209,17 +209,17 @@ impl ClaimOptions {
     }
 }
 
-fn parse_xclaim(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
+fn parse_xclaim(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
     let (key, name, consumer) = (args.next_key()?, parse_name(args)?, parse_name(args)?);
     if args.remaining() < 2 {
         return Err(args.arity_error());
     }
-    let number = |args: &mut ArgParser<'_>, what: &str| {
+    let number = |args: &mut RedisArgParser<'_>, what: &str| {
         let why = || Failure::from(format!("Invalid {what} argument for XCLAIM"));
         parse_integer(args.next_bytes()?).ok_or_else(why)
     };
     let min_idle_ms = u64::try_from(number(args, "min-idle-time")?).unwrap_or(0);
-    let mut claim = ClaimOptions { min_idle_ms, ..ClaimOptions::default() };
+    let mut claim = XclaimOptions { min_idle_ms, ..XclaimOptions::default() };
     let (mut ids, mut last, mut are_ids) = (Vec::new(), None, true);
     while 0 < args.remaining() {
         let arg = args.next_bytes()?;
@@ -232,10 +232,10 @@ fn parse_xclaim(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
             b"FORCE" => claim.force = true,
             b"JUSTID" => claim.just_id = true,
             b"IDLE" if 0 < args.remaining() => {
-                claim.delivery_time = Some(DeliveryTime::Ago(number(args, "IDLE option")?));
+                claim.delivery_time = Some(XclaimDeliveryTime::Ago(number(args, "IDLE option")?));
             }
             b"TIME" if 0 < args.remaining() => {
-                claim.delivery_time = Some(DeliveryTime::At(number(args, "TIME option")?));
+                claim.delivery_time = Some(XclaimDeliveryTime::At(number(args, "TIME option")?));
             }
             b"RETRYCOUNT" if 0 < args.remaining() => {
                 claim.retry_count = u64::try_from(number(args, "RETRYCOUNT option")?).ok();
@@ -278,13 +278,13 @@ fn parse_xclaim(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
     }))
 }
 
-fn parse_xautoclaim(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
+fn parse_xautoclaim(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
     let (key, name, consumer) = (args.next_key()?, parse_name(args)?, parse_name(args)?);
     let min_idle_ms = parse_integer(args.next_bytes()?);
     let min_idle_ms = min_idle_ms.ok_or("Invalid min-idle-time argument for XAUTOCLAIM")?;
     let min_idle_ms = u64::try_from(min_idle_ms).unwrap_or(0);
     let ids: RangeInclusive<StreamEntryId> = StreamEntryId::parse_range_start(args.next_bytes()?)?..=StreamEntryId::MAX;
-    let (mut claim, mut count) = (ClaimOptions { min_idle_ms, ..ClaimOptions::default() }, COUNT_DEFAULT);
+    let (mut claim, mut count) = (XclaimOptions { min_idle_ms, ..XclaimOptions::default() }, COUNT_DEFAULT);
     while let Some(option) = args.next_option() {
         match option.as_str() {
             "COUNT" if 0 < args.remaining() => {

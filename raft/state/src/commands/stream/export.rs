@@ -9,7 +9,7 @@ use crate::commands::cost::Cost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::CallReply;
 use crate::permissions::AclCategory;
-use crate::values::sequence::ItemRef;
+use crate::values::sequence::SequenceItemRef;
 use crate::values::stream::group::{ConsumerGroup, PendingEntry};
 use crate::values::stream::id::{ID_BYTES, StreamEntryId};
 use crate::values::stream::{CONSUMER_PENDING, ENTRY, METADATA, PENDING, Stream, StreamMetadata, is_valid_record};
@@ -42,7 +42,7 @@ impl Stream {
     /// Returns about `count` records or this many bytes, omitting derived records, and the next cursor. Cursor 0 is
     /// both start and end. An entry that exists throughout the scan is returned, whatever is added or trimmed
     /// meanwhile.
-    pub(crate) fn export_page(&self, place: u64, count: usize, bytes: usize) -> (Vec<ItemRef<'_>>, u64) {
+    pub(crate) fn export_page(&self, place: u64, count: usize, bytes: usize) -> (Vec<SequenceItemRef<'_>>, u64) {
         let (entries, added) = (self.entry_range(), self.metadata().entries_added);
         let taken = self.prefix_range(&[CONSUMER_PENDING]);
         let at = |place: u64| usize::try_from(place).unwrap_or(usize::MAX);

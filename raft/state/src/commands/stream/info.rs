@@ -6,14 +6,14 @@ use super::add::{NO_SUCH_KEY, NODE_ENTRIES};
 use super::claim::integer_reply;
 use super::manage::no_such_group;
 use super::parse_name;
-use crate::commands::args::ArgParser;
+use crate::commands::args::RedisArgParser;
 use crate::commands::cost::Cost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::context::ReplyBudget;
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
-use crate::values::sequence::ItemRef;
+use crate::values::sequence::SequenceItemRef;
 use crate::values::stream::group::{ConsumerGroup, StreamConsumer};
 use crate::values::stream::id::StreamEntryId;
 use crate::values::stream::{Stream, StreamEntry, TOO_LARGE_HINT};
@@ -68,7 +68,7 @@ pub(crate) const XINFO: CommandSpec = CommandSpec {
 const FULL_COUNT_DEFAULT: usize = 10;
 
 /// Parses `FULL`, and returns how many entries to list.
-fn parse_full_option(args: &mut ArgParser<'_>) -> Result<Option<usize>, Failure> {
+fn parse_full_option(args: &mut RedisArgParser<'_>) -> Result<Option<usize>, Failure> {
     let wrong = "unknown subcommand or wrong number of arguments for 'STREAM'. Try XINFO HELP.";
     let words = (args.next_option(), args.next_option());
     match (words.0.as_deref(), words.1.as_deref()) {
@@ -119,7 +119,7 @@ fn stream_info(stream: &Stream) -> CallReply {
     ]))
 }
 
-fn group_info(stream: &Stream, name: ItemRef<'_>, group: ConsumerGroup) -> CallReply {
+fn group_info(stream: &Stream, name: SequenceItemRef<'_>, group: ConsumerGroup) -> CallReply {
     map_reply([
         ("name", CallReply::Bytes(name.to_bytes())),
         ("consumers", CallReply::from_count(stream.consumers(group).len())),
@@ -133,7 +133,7 @@ fn group_info(stream: &Stream, name: ItemRef<'_>, group: ConsumerGroup) -> CallR
     ])
 }
 
-fn consumer_info(stream: &Stream, name: ItemRef<'_>, consumer: StreamConsumer, now: LogTime) -> CallReply {
+fn consumer_info(stream: &Stream, name: SequenceItemRef<'_>, consumer: StreamConsumer, now: LogTime) -> CallReply {
     map_reply([
         ("name", CallReply::Bytes(name.to_bytes())),
         (
@@ -157,7 +157,7 @@ fn full_stream_info(stream: &Stream, count: usize, mut room: ReplyBudget) -> Res
 
 fn full_group_info(
     stream: &Stream,
-    name: ItemRef<'_>,
+    name: SequenceItemRef<'_>,
     group: ConsumerGroup,
     count: usize,
     room: &mut ReplyBudget,

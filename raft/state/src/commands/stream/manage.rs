@@ -4,9 +4,9 @@ use bytes::Bytes;
 use steadfast_codec::types::Key;
 
 use super::parse_name;
-use crate::commands::args::ArgParser;
+use crate::commands::args::RedisArgParser;
 use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::CallReply;
 use crate::failure::{Failure, FailureKind};
 use crate::permissions::AclCategory;
@@ -78,7 +78,7 @@ pub(super) fn no_such_group(key: &Key, name: &[u8]) -> Failure {
     Failure::new(FailureKind::NoGroup, format!("No such consumer group '{name}' for key name '{key}'"))
 }
 
-fn destroy_group(key: Key, name: Bytes) -> WriteFn {
+fn destroy_group(key: Key, name: Bytes) -> WriteCommandFn {
     Box::new(move |edit| {
         require_stream(edit.get_typed::<Stream>(&key)?)?;
         edit.set_event_name("XGROUP-DESTROY").update_collection(&key, |stream: &mut Stream| {
@@ -90,7 +90,7 @@ fn destroy_group(key: Key, name: Bytes) -> WriteFn {
 
 /// The id after which a group reads.
 #[derive(Clone, Copy, Debug)]
-struct GroupStartArgs {
+struct XgroupStartArgs {
     /// `None`: the last one.
     id: Option<StreamEntryId>,
     entries_read: Option<u64>,
@@ -98,8 +98,8 @@ struct GroupStartArgs {
     mkstream: bool,
 }
 
-impl GroupStartArgs {
-    fn parse(args: &mut ArgParser<'_>, what: &str) -> Result<Self, Failure> {
+impl XgroupStartArgs {
+    fn parse(args: &mut RedisArgParser<'_>, what: &str) -> Result<Self, Failure> {
         let id = args.next_bytes()?;
         let id = match &id[..] {
             b"$" => None,
@@ -127,8 +127,8 @@ impl GroupStartArgs {
     }
 }
 
-fn parse_xgroup_create(args: &mut ArgParser<'_>, key: Key, name: Bytes) -> Result<WriteFn, Failure> {
-    let GroupStartArgs { id, entries_read, mkstream } = GroupStartArgs::parse(args, "CREATE")?;
+fn parse_xgroup_create(args: &mut RedisArgParser<'_>, key: Key, name: Bytes) -> Result<WriteCommandFn, Failure> {
+    let XgroupStartArgs { id, entries_read, mkstream } = XgroupStartArgs::parse(args, "CREATE")?;
     Ok(Box::new(move |edit| {
         match edit.get_typed::<Stream>(&key)? {
             None if mkstream => {
@@ -152,8 +152,8 @@ fn parse_xgroup_create(args: &mut ArgParser<'_>, key: Key, name: Bytes) -> Resul
     }))
 }
 
-fn parse_xgroup_setid(args: &mut ArgParser<'_>, key: Key, name: Bytes) -> Result<WriteFn, Failure> {
-    let GroupStartArgs { id, entries_read, .. } = GroupStartArgs::parse(args, "SETID")?;
+fn parse_xgroup_setid(args: &mut RedisArgParser<'_>, key: Key, name: Bytes) -> Result<WriteCommandFn, Failure> {
+    let XgroupStartArgs { id, entries_read, .. } = XgroupStartArgs::parse(args, "SETID")?;
     Ok(Box::new(move |edit| {
         require_stream(edit.get_typed::<Stream>(&key)?)?;
         edit.set_event_name("XGROUP-SETID").update_collection(&key, |stream: &mut Stream| {

@@ -1,8 +1,8 @@
 //! Reading the entries of a stream.
 
-use crate::commands::args::{ArgParser, SYNTAX_ERROR};
+use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn};
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -40,7 +40,7 @@ pub(crate) const XREVRANGE: CommandSpec = CommandSpec {
     ..XRANGE
 };
 
-fn parse_xrange(args: &mut ArgParser<'_>, reversed: bool) -> Result<ReadFn, Failure> {
+fn parse_xrange(args: &mut RedisArgParser<'_>, reversed: bool) -> Result<ReadCommandFn, Failure> {
     let (key, first, last) = (args.next_key()?, args.next_bytes()?, args.next_bytes()?);
     let ids = if reversed { StreamEntryId::parse_range(last, first) } else { StreamEntryId::parse_range(first, last) }?;
     let mut count = None;

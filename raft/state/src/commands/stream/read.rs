@@ -9,13 +9,13 @@ use bytes::Bytes;
 use steadfast_codec::types::{Key, LogTime};
 
 use super::{no_group_error, parse_name};
-use crate::commands::args::{ArgParser, SYNTAX_ERROR};
+use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::Cost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::context::ReplyBudget;
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::WriteView;
+use crate::keyspace::KeyspaceWriteView;
 use crate::keyspace::stored::StoredType;
 use crate::permissions::AclCategory;
 use crate::values::stream::group::{ConsumerGroup, PendingEntry};
@@ -59,7 +59,7 @@ pub(crate) const XREADGROUP: CommandSpec = CommandSpec {
         let none = "Missing GROUP option for XREADGROUP";
         let (group, consumer) = asked.group.ok_or(none)?;
         let count = asked.count.min(DELIVERED_MAX);
-        let reader = GroupReader { group, consumer, noack: asked.noack, count };
+        let reader = ConsumerGroupReader { group, consumer, noack: asked.noack, count };
         Ok(Box::new(move |edit| {
             for (key, _) in &asked.streams {
                 reader.find_group(edit.get_typed::<Stream>(key)?, key)?;
@@ -156,7 +156,7 @@ struct XreadArgs {
 }
 
 impl XreadArgs {
-    fn parse(args: &mut ArgParser<'_>, for_group: bool) -> Result<Self, Failure> {
+    fn parse(args: &mut RedisArgParser<'_>, for_group: bool) -> Result<Self, Failure> {
         let (mut count, mut noack, mut group) = (usize::MAX, false, None);
         if args.remaining() < if for_group { 6 } else { 3 } {
             return Err(args.arity_error());
@@ -239,7 +239,7 @@ impl XreadPageBudget {
 }
 
 #[derive(Debug)]
-struct GroupReader {
+struct ConsumerGroupReader {
     group: Bytes,
     consumer: Bytes,
     /// Whether entries are acknowledged on delivery.
@@ -247,7 +247,7 @@ struct GroupReader {
     count: usize,
 }
 
-impl GroupReader {
+impl ConsumerGroupReader {
     fn find_group(&self, stream: Option<&Stream>, key: &Key) -> Result<ConsumerGroup, Failure> {
         let group = stream.and_then(|stream| stream.group(&self.group));
         group.ok_or_else(|| no_group_error(key, &self.group).with_suffix(" in XREADGROUP with GROUP option"))
@@ -256,7 +256,7 @@ impl GroupReader {
     /// Reads a stream. `None`: there is nothing new.
     fn read_stream(
         &self,
-        edit: &mut WriteView<'_>,
+        edit: &mut KeyspaceWriteView<'_>,
         key: &Key,
         after: XreadStart,
         page: &mut XreadPageBudget,

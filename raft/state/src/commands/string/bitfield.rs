@@ -2,7 +2,7 @@
 
 use super::bits::check_offset;
 use super::{replace_keep_ttl, zero_padded_value};
-use crate::commands::args::{ArgParser, SYNTAX_ERROR, parse_integer};
+use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_integer};
 use crate::commands::cost::Cost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::CallReply;
@@ -82,7 +82,7 @@ struct BitfieldOp {
     overflow: BitfieldOverflow,
 }
 
-fn parse_bitfield_ops(args: &mut ArgParser<'_>) -> Result<Vec<BitfieldOp>, Failure> {
+fn parse_bitfield_ops(args: &mut RedisArgParser<'_>) -> Result<Vec<BitfieldOp>, Failure> {
     let (mut steps, mut overflow) = (Vec::new(), BitfieldOverflow::Wrap);
     while let Some(option) = args.next_option() {
         let what: fn(i64) -> BitfieldOpKind = match option.as_str() {
@@ -113,7 +113,7 @@ fn parse_bitfield_ops(args: &mut ArgParser<'_>) -> Result<Vec<BitfieldOp>, Failu
 }
 
 impl BitfieldSpec {
-    fn parse(args: &mut ArgParser<'_>) -> Result<Self, Failure> {
+    fn parse(args: &mut RedisArgParser<'_>) -> Result<Self, Failure> {
         let bad_type = "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.";
         let (signed, width) = match &args.next_bytes()?[..] {
             [b'i', width @ ..] => (true, width),

@@ -6,12 +6,12 @@ use steadfast_codec::limits;
 use steadfast_codec::types::Key;
 
 use super::{replace_keep_ttl, resolve_range, zero_padded_value};
-use crate::commands::args::{ArgParser, SYNTAX_ERROR};
+use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::Cost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::ReadView;
+use crate::keyspace::KeyspaceReadView;
 use crate::keyspace::stored::StoredString;
 use crate::permissions::AclCategory;
 
@@ -160,7 +160,7 @@ pub(crate) const BITOP: CommandSpec = CommandSpec {
     }),
 };
 
-fn parse_bit_offset(args: &mut ArgParser<'_>) -> Result<usize, Failure> {
+fn parse_bit_offset(args: &mut RedisArgParser<'_>) -> Result<usize, Failure> {
     check_offset(args.next_integer().ok().and_then(|offset| usize::try_from(offset).ok()))
 }
 
@@ -175,7 +175,7 @@ pub(super) fn check_offset(offset: Option<usize>) -> Result<usize, Failure> {
     }
 }
 
-fn parse_bit(args: &mut ArgParser<'_>) -> Result<bool, Failure> {
+fn parse_bit(args: &mut RedisArgParser<'_>) -> Result<bool, Failure> {
     match &args.next_bytes()?[..] {
         b"0" => Ok(false),
         b"1" => Ok(true),
@@ -184,7 +184,7 @@ fn parse_bit(args: &mut ArgParser<'_>) -> Result<bool, Failure> {
 }
 
 /// Parses the unit of a range, and returns its size in bits.
-fn parse_range_unit(args: &mut ArgParser<'_>) -> Result<usize, Failure> {
+fn parse_range_unit(args: &mut RedisArgParser<'_>) -> Result<usize, Failure> {
     match args.next_option().as_deref() {
         None | Some("BYTE") => Ok(8),
         Some("BIT") => Ok(1),
@@ -192,7 +192,7 @@ fn parse_range_unit(args: &mut ArgParser<'_>) -> Result<usize, Failure> {
     }
 }
 
-fn string_bytes<'a>(view: &'a ReadView<'_>, key: &Key) -> Result<Option<&'a [u8]>, Failure> {
+fn string_bytes<'a>(view: &'a KeyspaceReadView<'_>, key: &Key) -> Result<Option<&'a [u8]>, Failure> {
     Ok(view.get_string(key)?.map(StoredString::value_bytes))
 }
 

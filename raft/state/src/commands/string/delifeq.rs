@@ -25,10 +25,10 @@ pub(crate) const DELIFEQ: CommandSpec = CommandSpec {
 #[cfg(test)]
 mod tests {
     use crate::commands::{CommandSpec, run_call};
-    use crate::context::CallContext;
+    use crate::context::CommandLimitsAndSeed;
     use crate::entry::call::{CallReply, RedisCall};
     use crate::failure::WRONG_TYPE;
-    use crate::keyspace::{EntryChanges, Keyspace};
+    use crate::keyspace::{AppliedKeyChanges, Keyspace};
 
     #[test]
     fn delifeq_deletes_only_an_equal_string() {
@@ -46,8 +46,8 @@ mod tests {
             let mut words = command.split(' ');
             let (operation, _) = CommandSpec::by_name(words.next().unwrap().as_bytes()).unwrap();
             let call = RedisCall { operation, args: words.map(Into::into).collect() };
-            let context = CallContext::unlogged(0);
-            let output = run_call(&call, &mut keyspace, &mut EntryChanges::default(), context);
+            let context = CommandLimitsAndSeed::unlogged(0);
+            let output = run_call(&call, &mut keyspace, &mut AppliedKeyChanges::default(), context);
             assert_eq!(output, expected, "{command}");
         }
     }

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use steadfast_codec::limits;
 
 use super::resolve_range;
-use crate::commands::args::ArgParser;
+use crate::commands::args::RedisArgParser;
 use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn};
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::stored::StoredKey;
+use crate::keyspace::stored::StoredKeyValue;
 use crate::permissions::AclCategory;
 
 pub(crate) const GET: CommandSpec = CommandSpec {
@@ -57,7 +57,7 @@ pub(crate) const GETRANGE: CommandSpec = CommandSpec {
 /// Its old name.
 pub(crate) const SUBSTR: CommandSpec = CommandSpec { name: "SUBSTR", ..GETRANGE };
 
-fn parse_getrange(args: &mut ArgParser<'_>) -> Result<ReadFn, Failure> {
+fn parse_getrange(args: &mut RedisArgParser<'_>) -> Result<ReadCommandFn, Failure> {
     let (key, start, end) = (args.next_key()?, args.next_integer()?, args.next_integer()?);
     Ok(Box::new(move |view| {
         let value = view.get_string(&key)?.map(|it| it.value().into_bytes()).unwrap_or_default();
@@ -78,7 +78,7 @@ pub(crate) const MGET: CommandSpec = CommandSpec {
         Ok(Box::new(move |view| {
             let mut room = limits::SCAN_PAGE_BYTES_MAX;
             let values = keys.iter().map(|key| {
-                let value = view.get(key).and_then(StoredKey::as_string);
+                let value = view.get(key).and_then(StoredKeyValue::as_string);
                 let value: Option<Bytes> = value.map(|it| it.value().into_bytes());
                 let len = value.as_ref().map_or(0, Bytes::len);
                 room = room

@@ -7,7 +7,7 @@ use super::replace_keep_ttl;
 use crate::commands::args::NOT_AN_INTEGER;
 use crate::commands::cost::Cost;
 use crate::commands::number::{add_decimals, parse_long_double};
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::CallReply;
 use crate::entry::increment::{IncrementCommand, IncrementError, IncrementTtlPolicy};
 use crate::keyspace::stored::StoredString;
@@ -75,7 +75,7 @@ pub(crate) const INCRBYFLOAT: CommandSpec = CommandSpec {
     }),
 };
 
-fn incr_by(key: Key, by: i64) -> WriteFn {
+fn incr_by(key: Key, by: i64) -> WriteCommandFn {
     let asked = IncrementCommand { key, by, initial: 0, min: None, max: None, ttl_policy: IncrementTtlPolicy::Keep };
     Box::new(move |edit| match apply_increment(edit, &asked) {
         Ok(sum) => Ok(CallReply::Integer(sum.value)),

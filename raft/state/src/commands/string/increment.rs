@@ -5,18 +5,18 @@ use steadfast_codec::types::Value;
 
 use crate::commands::args::parse_integer;
 use crate::entry::increment::{IncrementCommand, IncrementError, IncrementResult, IncrementTtlPolicy};
-use crate::keyspace::WriteView;
-use crate::keyspace::stored::{StoredKey, StoredString};
+use crate::keyspace::KeyspaceWriteView;
+use crate::keyspace::stored::{StoredKeyValue, StoredString};
 
 /// Longest decimal text of a sum: that of the minimum.
 pub(crate) const SUM_BYTES_MAX: u64 = 20;
 
 pub(crate) fn apply_increment(
-    edit: &mut WriteView<'_>,
+    edit: &mut KeyspaceWriteView<'_>,
     asked: &IncrementCommand,
 ) -> Result<IncrementResult, IncrementError> {
     let before = edit.get(&asked.key);
-    let (created, kept) = (before.is_none(), before.and_then(StoredKey::deadline));
+    let (created, kept) = (before.is_none(), before.and_then(StoredKeyValue::deadline));
     let value = checked_sum(before, asked)?;
     let deadline = match asked.ttl_policy {
         IncrementTtlPolicy::OnCreate(ttl) if created => Some(edit.deadline_after(ttl)),
@@ -28,7 +28,7 @@ pub(crate) fn apply_increment(
     Ok(IncrementResult { value, created, deadline })
 }
 
-fn checked_sum(before: Option<&StoredKey>, asked: &IncrementCommand) -> Result<i64, IncrementError> {
+fn checked_sum(before: Option<&StoredKeyValue>, asked: &IncrementCommand) -> Result<i64, IncrementError> {
     let current = match before {
         None => asked.initial,
         Some(stored) => {

@@ -17,19 +17,19 @@ use steadfast_codec::limits;
 use steadfast_codec::types::{Key, Value};
 
 use crate::failure::Failure;
-use crate::keyspace::WriteView;
-use crate::keyspace::stored::StoredKey;
+use crate::keyspace::KeyspaceWriteView;
+use crate::keyspace::stored::StoredKeyValue;
 use crate::limit;
 
-fn replace_keep_ttl(edit: &mut WriteView<'_>, key: &Key, bytes: Vec<u8>) -> Result<(), Failure> {
+fn replace_keep_ttl(edit: &mut KeyspaceWriteView<'_>, key: &Key, bytes: Vec<u8>) -> Result<(), Failure> {
     let value = Value::try_from(bytes::Bytes::from(bytes)).map_err(|_too_long| limit::STRING_TOO_LONG)?;
-    let deadline = edit.get(key).and_then(StoredKey::deadline);
+    let deadline = edit.get(key).and_then(StoredKeyValue::deadline);
     edit.put(key, &value, deadline);
     Ok(())
 }
 
 /// Returns a copy of a value, zero-padded to at least `len` bytes. A missing key counts as empty.
-fn zero_padded_value(edit: &WriteView<'_>, key: &Key, len: usize) -> Result<Vec<u8>, Failure> {
+fn zero_padded_value(edit: &KeyspaceWriteView<'_>, key: &Key, len: usize) -> Result<Vec<u8>, Failure> {
     if limits::VALUE_BYTES_MAX < len {
         return Err(limit::STRING_TOO_LONG);
     }

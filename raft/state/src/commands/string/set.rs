@@ -2,13 +2,13 @@
 
 use steadfast_codec::types::{Key, Value};
 
-use crate::commands::args::{ArgParser, ExpiryTime, MILLISECOND_MS, SECOND_MS, SYNTAX_ERROR};
+use crate::commands::args::{ExpiryTime, MILLISECOND_MS, RedisArgParser, SECOND_MS, SYNTAX_ERROR};
 use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::WriteView;
-use crate::keyspace::stored::StoredKey;
+use crate::keyspace::KeyspaceWriteView;
+use crate::keyspace::stored::StoredKeyValue;
 use crate::permissions::AclCategory;
 
 pub(crate) const SET: CommandSpec = CommandSpec {
@@ -120,7 +120,7 @@ struct SetOptions {
 }
 
 impl SetOptions {
-    fn parse(args: &mut ArgParser<'_>) -> Result<Self, Failure> {
+    fn parse(args: &mut RedisArgParser<'_>) -> Result<Self, Failure> {
         let mut options = Self::default();
         while let Some(option) = args.next_option() {
             let has_life = options.keeps_ttl || options.expiry.is_some();
@@ -139,12 +139,15 @@ impl SetOptions {
     }
 }
 
-fn parse_set(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
+fn parse_set(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
     let (key, value) = (args.next_key()?, args.next_value()?);
     let options = SetOptions::parse(args)?;
     Ok(Box::new(move |edit| {
-        let implied =
-            if options.keeps_ttl { edit.get(&key).and_then(StoredKey::deadline) } else { edit.default_deadline(&key) };
+        let implied = if options.keeps_ttl {
+            edit.get(&key).and_then(StoredKeyValue::deadline)
+        } else {
+            edit.default_deadline(&key)
+        };
         let returned = if options.returns_old { value_reply(edit, &key)? } else { CallReply::Done };
         if options.must_exist.is_some_and(|wanted| wanted != edit.get(&key).is_some()) {
             return Ok(if options.returns_old { returned } else { CallReply::Nil });
@@ -155,7 +158,7 @@ fn parse_set(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
     }))
 }
 
-fn parse_setex(args: &mut ArgParser<'_>, unit_ms: i64) -> Result<WriteFn, Failure> {
+fn parse_setex(args: &mut RedisArgParser<'_>, unit_ms: i64) -> Result<WriteCommandFn, Failure> {
     let key = args.next_key()?;
     let moment = args.next_expiry(unit_ms, ExpiryTime::In)?;
     if moment.ms() <= 0 {
@@ -169,7 +172,7 @@ fn parse_setex(args: &mut ArgParser<'_>, unit_ms: i64) -> Result<WriteFn, Failur
     }))
 }
 
-fn parse_key_value_pairs(args: &mut ArgParser<'_>) -> Result<Vec<(Key, Value)>, Failure> {
+fn parse_key_value_pairs(args: &mut RedisArgParser<'_>) -> Result<Vec<(Key, Value)>, Failure> {
     let mut pairs = vec![(args.next_key()?, args.next_value()?)];
     while 0 < args.remaining() {
         pairs.push((args.next_key()?, args.next_value()?));
@@ -177,7 +180,7 @@ fn parse_key_value_pairs(args: &mut ArgParser<'_>) -> Result<Vec<(Key, Value)>, 
     Ok(pairs)
 }
 
-fn value_reply(edit: &WriteView<'_>, key: &Key) -> Result<CallReply, Failure> {
+fn value_reply(edit: &KeyspaceWriteView<'_>, key: &Key) -> Result<CallReply, Failure> {
     let value = edit.get_string(key)?.map(|stored| stored.value().into_bytes());
     Ok(value.map_or(CallReply::Nil, CallReply::Bytes))
 }

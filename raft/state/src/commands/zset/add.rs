@@ -3,10 +3,10 @@
 use steadfast_codec::types::{Key, Value};
 
 use super::score_to_reply;
-use crate::commands::args::{ArgParser, SYNTAX_ERROR};
+use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::Cost;
 use crate::commands::number::parse_float;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -77,7 +77,7 @@ impl ZaddCondition {
     }
 }
 
-fn parse_zadd(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
+fn parse_zadd(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
     let key = args.next_key()?;
     if args.remaining() < 2 {
         return Err(args.arity_error());
@@ -122,7 +122,12 @@ fn parse_zadd(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
 }
 
 /// Gives members their scores, and counts those that are new or, if `changes_count`, those that changed.
-pub(super) fn set_scores(key: Key, members: Vec<(f64, Value)>, only: ZaddCondition, changes_count: bool) -> WriteFn {
+pub(super) fn set_scores(
+    key: Key,
+    members: Vec<(f64, Value)>,
+    only: ZaddCondition,
+    changes_count: bool,
+) -> WriteCommandFn {
     Box::new(move |edit| {
         edit.update_collection(&key, |set: &mut SortedSet| {
             let (mut added, mut changed) = (0, 0);

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use steadfast_codec::types::Key;
 
 use super::members_reply;
-use crate::commands::args::{ArgParser, NOT_AN_INTEGER, SYNTAX_ERROR};
+use crate::commands::args::{NOT_AN_INTEGER, RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::Cost;
 use crate::commands::number::parse_float;
 use crate::commands::set::combine::parse_limit;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadFn, WriteFn};
-use crate::context::VisitBudget;
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
+use crate::context::ItemVisitBudget;
 use crate::entry::call::CallReply;
 use crate::failure::{Failure, WRONG_TYPE};
-use crate::keyspace::stored::{StoredKey, StoredType};
+use crate::keyspace::stored::{StoredKeyValue, StoredType};
 use crate::permissions::AclCategory;
 use crate::values::collection::KeyContent;
 use crate::values::map::FieldMap;
@@ -91,7 +91,7 @@ pub(crate) const ZINTERCARD: CommandSpec = CommandSpec {
     }),
 };
 
-fn parse_numkeys(args: &mut ArgParser<'_>) -> Result<Vec<Key>, Failure> {
+fn parse_numkeys(args: &mut RedisArgParser<'_>) -> Result<Vec<Key>, Failure> {
     let none = format!("at least 1 input key is needed for '{}' command", args.command_name());
     args.next_counted_keys(NOT_AN_INTEGER, Failure::from(none), SYNTAX_ERROR)
 }
@@ -118,7 +118,7 @@ impl ZsetCombineArgs {
         Self { operator, keys, aggregate: |a, b| a + b, with_scores: false }
     }
 
-    fn parse(args: &mut ArgParser<'_>, how: SetOperator, stores: bool) -> Result<Self, Failure> {
+    fn parse(args: &mut RedisArgParser<'_>, how: SetOperator, stores: bool) -> Result<Self, Failure> {
         let mut asked = Self::with_defaults(parse_numkeys(args)?, how);
         while let Some(option) = args.next_option() {
             match option.as_str() {
@@ -145,8 +145,8 @@ impl ZsetCombineArgs {
 
     fn combined_scores<'a>(
         &self,
-        get: impl Fn(&Key) -> Option<&'a StoredKey>,
-        mut visits: VisitBudget<'_>,
+        get: impl Fn(&Key) -> Option<&'a StoredKeyValue>,
+        mut visits: ItemVisitBudget<'_>,
     ) -> Result<BTreeMap<&'a [u8], f64>, Failure> {
         let sources = self.keys.iter().map(|(key, weight)| WeightedSet::from_stored(get(key), *weight));
         let sources = sources.collect::<Result<Vec<_>, _>>()?;
@@ -181,8 +181,8 @@ impl ZsetCombineArgs {
 
     fn to_sorted_set<'a>(
         &self,
-        get: impl Fn(&Key) -> Option<&'a StoredKey>,
-        visits: VisitBudget<'_>,
+        get: impl Fn(&Key) -> Option<&'a StoredKeyValue>,
+        visits: ItemVisitBudget<'_>,
     ) -> Result<SortedSet, Failure> {
         let mut set = SortedSet::default();
         for (member, score) in self.combined_scores(get, visits)? {
@@ -200,7 +200,7 @@ struct WeightedSet<'a> {
 }
 
 impl<'a> WeightedSet<'a> {
-    fn from_stored(stored: Option<&'a StoredKey>, weight: f64) -> Result<Self, Failure> {
+    fn from_stored(stored: Option<&'a StoredKeyValue>, weight: f64) -> Result<Self, Failure> {
         let (members, has_scores) = match stored {
             None => (None, false),
             Some(stored) => match (SortedSet::from_stored(stored), Set::from_stored(stored)) {
@@ -235,7 +235,7 @@ fn nan_to_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-fn parse_combine(args: &mut ArgParser<'_>, how: SetOperator) -> Result<ReadFn, Failure> {
+fn parse_combine(args: &mut RedisArgParser<'_>, how: SetOperator) -> Result<ReadCommandFn, Failure> {
     let asked = ZsetCombineArgs::parse(args, how, false)?;
     Ok(Box::new(move |view| {
         let set = asked.to_sorted_set(|key| view.get(key), view.visit_budget())?;
@@ -243,7 +243,7 @@ fn parse_combine(args: &mut ArgParser<'_>, how: SetOperator) -> Result<ReadFn, F
     }))
 }
 
-fn parse_combine_store(args: &mut ArgParser<'_>, how: SetOperator) -> Result<WriteFn, Failure> {
+fn parse_combine_store(args: &mut RedisArgParser<'_>, how: SetOperator) -> Result<WriteCommandFn, Failure> {
     let destination = args.next_key()?;
     let asked = ZsetCombineArgs::parse(args, how, true)?;
     Ok(Box::new(move |edit| {

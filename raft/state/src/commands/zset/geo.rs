@@ -19,14 +19,14 @@ use bytes::Bytes;
 use steadfast_codec::types::{Key, Value};
 
 use super::add::{ZADD, ZaddCondition, set_scores};
-use crate::commands::args::{ArgParser, SYNTAX_ERROR};
+use crate::commands::args::{RedisArgParser, SYNTAX_ERROR};
 use crate::commands::cost::Cost;
 use crate::commands::key::delete::DEL;
 use crate::commands::number::{self, parse_float};
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn};
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::ReadView;
+use crate::keyspace::KeyspaceReadView;
 use crate::permissions::AclCategory;
 use crate::values::zset::{ScoredMember, SortedSet};
 
@@ -184,7 +184,7 @@ const fn georadius_command(
     name: &'static str,
     synopsis: &'static str,
     summary: &'static str,
-    parse: fn(&mut ArgParser<'_>) -> Result<ReadFn, Failure>,
+    parse: fn(&mut RedisArgParser<'_>) -> Result<ReadCommandFn, Failure>,
 ) -> CommandSpec {
     CommandSpec {
         name,
@@ -197,14 +197,14 @@ const fn georadius_command(
     }
 }
 
-fn parse_georadius(args: &mut ArgParser<'_>) -> Result<ReadFn, Failure> {
+fn parse_georadius(args: &mut RedisArgParser<'_>) -> Result<ReadCommandFn, Failure> {
     let key = args.next_key()?;
     let centre = GeoSearchCentre::Point(GeoPoint::parse(args.next_bytes()?, args.next_bytes()?)?);
     let circle = GeoShape::parse_circle(args)?;
     Ok(GeoSearchArgs::parse(args, Some(centre), Some(circle))?.into_read_fn(key))
 }
 
-fn parse_georadiusbymember(args: &mut ArgParser<'_>) -> Result<ReadFn, Failure> {
+fn parse_georadiusbymember(args: &mut RedisArgParser<'_>) -> Result<ReadCommandFn, Failure> {
     let (key, centre) = (args.next_key()?, GeoSearchCentre::Member(args.next_value()?));
     let circle = GeoShape::parse_circle(args)?;
     Ok(GeoSearchArgs::parse(args, Some(centre), Some(circle))?.into_read_fn(key))
@@ -308,7 +308,7 @@ fn distance_reply(distance: f64) -> CallReply {
 }
 
 /// Parses a unit, and returns its length in metres.
-fn parse_unit(args: &mut ArgParser<'_>) -> Result<f64, Failure> {
+fn parse_unit(args: &mut RedisArgParser<'_>) -> Result<f64, Failure> {
     match args.next_option().as_deref() {
         Some("M") => Ok(1.0),
         Some("KM") => Ok(1_000.0),
@@ -320,7 +320,7 @@ fn parse_unit(args: &mut ArgParser<'_>) -> Result<f64, Failure> {
 }
 
 /// Replies for each named member, with nil for missing ones.
-fn parse_per_member_read(args: &mut ArgParser<'_>, reply: fn(f64) -> CallReply) -> Result<ReadFn, Failure> {
+fn parse_per_member_read(args: &mut RedisArgParser<'_>, reply: fn(f64) -> CallReply) -> Result<ReadCommandFn, Failure> {
     let key = args.next_key()?;
     let members = if args.remaining() == 0 { Vec::new() } else { args.remaining_values()? };
     Ok(Box::new(move |view| {
@@ -348,7 +348,7 @@ enum GeoShape {
 
 impl GeoShape {
     /// Parses a circle, and returns it with its unit in metres.
-    fn parse_circle(args: &mut ArgParser<'_>) -> Result<(Self, f64), Failure> {
+    fn parse_circle(args: &mut RedisArgParser<'_>) -> Result<(Self, f64), Failure> {
         let radius = parse_float(args.next_bytes()?).or(Err("need numeric radius"))?;
         if radius < 0.0 {
             return Err("radius cannot be negative".into());
@@ -358,7 +358,7 @@ impl GeoShape {
     }
 
     /// Parses a box, and returns it with its unit in metres.
-    fn parse_box(args: &mut ArgParser<'_>) -> Result<(Self, f64), Failure> {
+    fn parse_box(args: &mut RedisArgParser<'_>) -> Result<(Self, f64), Failure> {
         let width = parse_float(args.next_bytes()?).or(Err("need numeric width"))?;
         let height = parse_float(args.next_bytes()?).or(Err("need numeric height"))?;
         if width < 0.0 || height < 0.0 {
@@ -454,7 +454,7 @@ struct GeoWithOptions {
 impl GeoSearchArgs {
     /// Parses the remaining arguments. The older commands begin with the centre and the circle.
     fn parse(
-        args: &mut ArgParser<'_>,
+        args: &mut RedisArgParser<'_>,
         mut centre: Option<GeoSearchCentre>,
         mut area: Option<(GeoShape, f64)>,
     ) -> Result<Self, Failure> {
@@ -501,7 +501,7 @@ impl GeoSearchArgs {
         Ok(Self { centre, area, unit, descending, count, any, with, stores_distance })
     }
 
-    fn into_read_fn(self, key: Key) -> ReadFn {
+    fn into_read_fn(self, key: Key) -> ReadCommandFn {
         Box::new(move |view| {
             let mut room = view.reply_budget();
             let found = self.sorted_matches(view, &key)?.into_iter();
@@ -510,7 +510,11 @@ impl GeoSearchArgs {
         })
     }
 
-    fn sorted_matches<'a>(&self, view: &'a ReadView<'_>, key: &Key) -> Result<Vec<(f64, ScoredMember<'a>)>, Failure> {
+    fn sorted_matches<'a>(
+        &self,
+        view: &'a KeyspaceReadView<'_>,
+        key: &Key,
+    ) -> Result<Vec<(f64, ScoredMember<'a>)>, Failure> {
         let Some(set) = view.get_typed::<SortedSet>(key)? else { return Ok(Vec::new()) };
         let centre = match &self.centre {
             GeoSearchCentre::Point(place) => *place,
@@ -537,7 +541,7 @@ impl GeoSearchArgs {
         &self,
         set: &'a SortedSet,
         centre: GeoPoint,
-        view: &ReadView<'_>,
+        view: &KeyspaceReadView<'_>,
     ) -> Result<Vec<(f64, ScoredMember<'a>)>, Failure> {
         let (mut visits, mut found) = (view.visit_budget(), Vec::new());
         for scores in self.area.covering_score_ranges(centre) {
@@ -602,7 +606,7 @@ mod tests {
 
     /// Also around the poles and the antimeridian.
     #[test]
-    fn score_ranges_cover_every_point_in_the_shape() {
+    fn geo_score_ranges_cover_every_point_in_the_shape() {
         let mut rng = SeededRng::new(7);
         let mut draw = |from: f64, to: f64| from + (rng.next_u64() >> 11) as f64 / (1_u64 << 53) as f64 * (to - from);
         let mut found = 0;

@@ -1,9 +1,9 @@
 //! Reading sorted sets, member by member.
 
 use super::score_to_reply;
-use crate::commands::args::ArgParser;
+use crate::commands::args::RedisArgParser;
 use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadFn, scan};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, scan};
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -104,7 +104,7 @@ fn score_reply(pair: FieldPair<'_>) -> CallReply {
     score_to_reply(decode_score(pair.value.bytes()))
 }
 
-fn parse_zrank(args: &mut ArgParser<'_>, shown: fn(&SortedSet, usize) -> usize) -> Result<ReadFn, Failure> {
+fn parse_zrank(args: &mut RedisArgParser<'_>, shown: fn(&SortedSet, usize) -> usize) -> Result<ReadCommandFn, Failure> {
     let (key, member) = (args.next_key()?, args.next_value()?);
     Ok(Box::new(move |view| {
         let set = view.get_typed::<SortedSet>(&key)?;

@@ -3,11 +3,11 @@
 use steadfast_codec::types::Key;
 
 use super::number::format_float;
-use super::scan::MemberSource;
+use super::scan::ScannedCollection;
 use crate::context::ReplyBudget;
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::ReadView;
+use crate::keyspace::KeyspaceReadView;
 use crate::values::zset::{ScoredMember, SortedSet};
 
 pub mod add;
@@ -41,8 +41,8 @@ fn members_reply<'a>(
 }
 
 impl SortedSet {
-    fn find_members<'a>(view: &'a ReadView<'_>, key: &Key) -> Result<Option<MemberSource<'a>>, Failure> {
-        Ok(view.get_typed::<Self>(key)?.map(|set| MemberSource::Members(&set.scores)))
+    fn find_members<'a>(view: &'a KeyspaceReadView<'_>, key: &Key) -> Result<Option<ScannedCollection<'a>>, Failure> {
+        Ok(view.get_typed::<Self>(key)?.map(|set| ScannedCollection::Members(&set.scores)))
     }
 }
 

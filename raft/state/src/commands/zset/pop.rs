@@ -5,12 +5,12 @@ use std::ops::Range;
 use steadfast_codec::types::Key;
 
 use super::members_reply;
-use crate::commands::args::{ArgParser, SYNTAX_ERROR, parse_block_timeout};
+use crate::commands::args::{RedisArgParser, SYNTAX_ERROR, parse_block_timeout};
 use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, WriteCommandFn};
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::WriteView;
+use crate::keyspace::KeyspaceWriteView;
 use crate::permissions::AclCategory;
 use crate::values::zset::SortedSet;
 
@@ -79,7 +79,7 @@ enum ZsetEnd {
     Max,
 }
 
-fn parse_zpop(args: &mut ArgParser<'_>, end: ZsetEnd) -> Result<WriteFn, Failure> {
+fn parse_zpop(args: &mut RedisArgParser<'_>, end: ZsetEnd) -> Result<WriteCommandFn, Failure> {
     let key = args.next_key()?;
     args.expect_at_most(1)?;
     let count = args.next_optional_count()?;
@@ -96,7 +96,7 @@ fn parse_zpop(args: &mut ArgParser<'_>, end: ZsetEnd) -> Result<WriteFn, Failure
     }))
 }
 
-fn parse_zmpop(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
+fn parse_zmpop(args: &mut RedisArgParser<'_>) -> Result<WriteCommandFn, Failure> {
     let none = "numkeys should be greater than 0";
     let keys = args.next_counted_keys(none.into(), none.into(), SYNTAX_ERROR)?;
     args.expect_arg_after_keys(&keys)?;
@@ -114,7 +114,7 @@ fn parse_zmpop(args: &mut ArgParser<'_>) -> Result<WriteFn, Failure> {
     }))
 }
 
-fn parse_blocking_zpop(args: &mut ArgParser<'_>, end: ZsetEnd) -> Result<WriteFn, Failure> {
+fn parse_blocking_zpop(args: &mut RedisArgParser<'_>, end: ZsetEnd) -> Result<WriteCommandFn, Failure> {
     let keys = args.keys_before_timeout()?;
     Ok(Box::new(move |edit| {
         let Some(key) = edit.first_existing::<SortedSet>(&keys)? else { return Ok(CallReply::Nil) };
@@ -125,7 +125,7 @@ fn parse_blocking_zpop(args: &mut ArgParser<'_>, end: ZsetEnd) -> Result<WriteFn
 
 /// Pops up to this many members from an end of an existing sorted set, outermost first.
 fn pop_members(
-    edit: &mut WriteView<'_>,
+    edit: &mut KeyspaceWriteView<'_>,
     key: &Key,
     end: ZsetEnd,
     count: usize,

@@ -6,9 +6,9 @@ use steadfast_codec::types::ReleaseVersion;
 
 use super::bound::{self, LexBound, RangeBound};
 use super::members_reply;
-use crate::commands::args::{ArgParser, NOT_AN_INTEGER, SYNTAX_ERROR, parse_integer, resolve_index_range};
+use crate::commands::args::{NOT_AN_INTEGER, RedisArgParser, SYNTAX_ERROR, parse_integer, resolve_index_range};
 use crate::commands::cost::Cost;
-use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadFn, WriteFn};
+use crate::commands::{CommandHandler, CommandSpec, KeySpec, ReadCommandFn, WriteCommandFn};
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
 use crate::permissions::AclCategory;
@@ -175,11 +175,11 @@ struct ZrangeArgs {
 }
 
 impl ZrangeArgs {
-    fn parse_without_options(args: &mut ArgParser<'_>, form: ZrangeSyntax) -> Result<Self, Failure> {
+    fn parse_without_options(args: &mut RedisArgParser<'_>, form: ZrangeSyntax) -> Result<Self, Failure> {
         if args.remaining() == 2 { Self::parse(args, form) } else { Err(args.arity_error()) }
     }
 
-    fn parse(args: &mut ArgParser<'_>, mut form: ZrangeSyntax) -> Result<Self, Failure> {
+    fn parse(args: &mut RedisArgParser<'_>, mut form: ZrangeSyntax) -> Result<Self, Failure> {
         let (first, second) = (args.next_bytes()?, args.next_bytes()?);
         let is_any = matches!(form, ZrangeSyntax::Any);
         let (mut limit, mut with_scores, mut reversed) = (None, false, false);
@@ -242,7 +242,7 @@ impl ZrangeArgs {
     }
 }
 
-fn parse_zrange(args: &mut ArgParser<'_>, form: ZrangeSyntax) -> Result<ReadFn, Failure> {
+fn parse_zrange(args: &mut RedisArgParser<'_>, form: ZrangeSyntax) -> Result<ReadCommandFn, Failure> {
     let key = args.next_key()?;
     let asked = ZrangeArgs::parse(args, form)?;
     Ok(Box::new(move |view| {
@@ -261,7 +261,7 @@ fn parse_zrange(args: &mut ArgParser<'_>, form: ZrangeSyntax) -> Result<ReadFn, 
     }))
 }
 
-fn parse_zcount(args: &mut ArgParser<'_>, form: ZrangeSyntax) -> Result<ReadFn, Failure> {
+fn parse_zcount(args: &mut RedisArgParser<'_>, form: ZrangeSyntax) -> Result<ReadCommandFn, Failure> {
     let key = args.next_key()?;
     let asked = ZrangeArgs::parse_without_options(args, form)?;
     Ok(Box::new(move |view| {
@@ -270,7 +270,7 @@ fn parse_zcount(args: &mut ArgParser<'_>, form: ZrangeSyntax) -> Result<ReadFn, 
     }))
 }
 
-fn parse_zremrange(args: &mut ArgParser<'_>, form: ZrangeSyntax) -> Result<WriteFn, Failure> {
+fn parse_zremrange(args: &mut RedisArgParser<'_>, form: ZrangeSyntax) -> Result<WriteCommandFn, Failure> {
     let key = args.next_key()?;
     let asked = ZrangeArgs::parse_without_options(args, form)?;
     Ok(Box::new(move |edit| {

@@ -17,14 +17,14 @@
 use bytes::{Bytes, BytesMut};
 use steadfast_codec::types::NodeId;
 use steadfast_codec::{
-    ByteSink, ByteSource, CheckedListFormat, Decode, DecodeError, Encode, FieldFormat, ListFormat, NODES, SLOTS,
-    layout, limits,
+    ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LengthPrefixedListCodec, NODES, SLOTS,
+    ValidatedListCodec, layout, limits,
 };
 
 use super::eviction::EvictionDirective;
-use super::membership::{MapDecision, MembershipRequest, NodeAddresses, PendingMembershipChange};
-use super::meta::{GroupPhase, InitialClusterMap, MetaCommand, ShardRecord};
-use super::{CommandEntry, LogCommand};
+use super::membership::{ClusterMapDecision, MembershipRequest, NodeAddresses, PendingMembershipChange};
+use super::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, ShardRecord};
+use super::{CommandBatchLogEntry, LogCommand};
 
 mod request;
 mod result;
@@ -41,11 +41,12 @@ const ENTRY_VERSION_NAMESPACES: u8 = 3;
 /// Bytes of an entry besides its eviction and its commands.
 pub const ENTRY_HEADER_BYTES: usize = 1 + 8 + 4 + 2;
 
-const COMMANDS: ListFormat = ListFormat::U16(limits::ENTRY_COMMANDS_MAX, "number of commands");
+const COMMANDS: LengthPrefixedListCodec =
+    LengthPrefixedListCodec::U16(limits::ENTRY_COMMANDS_MAX, "number of commands");
 const _: () = assert!(limits::ENTRY_COMMANDS_MAX <= u16::MAX as usize);
 
 /// Returns the bytes of `entry`. Panics if it exceeds a limit: callers size entries with [`command_bytes`].
-pub fn encode_entry(entry: &CommandEntry) -> Bytes {
+pub fn encode_entry(entry: &CommandBatchLogEntry) -> Bytes {
     let bytes = entry.encoded_len();
     assert!(bytes <= limits::ENTRY_BYTES_MAX, "an entry of {bytes} bytes");
     assert!(entry.commands.len() <= limits::ENTRY_COMMANDS_MAX, "too many commands in an entry");
@@ -55,18 +56,18 @@ pub fn encode_entry(entry: &CommandEntry) -> Bytes {
 }
 
 /// Returns the entry that `bytes` hold. Its keys and values are slices of `bytes`.
-pub fn decode_entry(bytes: &Bytes) -> Result<CommandEntry, DecodeError> {
+pub fn decode_entry(bytes: &Bytes) -> Result<CommandBatchLogEntry, DecodeError> {
     if limits::ENTRY_BYTES_MAX < bytes.len() {
         return Err(DecodeError::OutOfBounds { what: "entry" });
     }
-    CommandEntry::from_bytes(bytes.clone())
+    CommandBatchLogEntry::from_bytes(bytes.clone())
 }
 
 pub fn command_bytes(command: &LogCommand) -> usize {
     command.encoded_len()
 }
 
-impl Encode for CommandEntry {
+impl Encode for CommandBatchLogEntry {
     fn put(&self, out: &mut impl ByteSink) {
         let version = match &self.eviction {
             None => ENTRY_VERSION,
@@ -81,7 +82,7 @@ impl Encode for CommandEntry {
     }
 }
 
-impl Decode for CommandEntry {
+impl Decode for CommandBatchLogEntry {
     fn get(input: &mut impl ByteSource) -> Result<Self, DecodeError> {
         let (found, known) = (input.read()?, ENTRY_VERSION_NAMESPACES);
         if !(ENTRY_VERSION..=known).contains(&found) {
@@ -125,18 +126,18 @@ impl Decode for LogCommand {
 // The meta shard.
 
 /// Nodes in ascending order of their ids, each with a `T`.
-pub(crate) const fn sorted_nodes_format<T>() -> CheckedListFormat<(NodeId, T)> {
-    CheckedListFormat(NODES, |nodes| nodes.is_sorted_by(|(a, _), (b, _)| a < b), "order of nodes")
+pub(crate) const fn sorted_nodes_format<T>() -> ValidatedListCodec<(NodeId, T)> {
+    ValidatedListCodec(NODES, |nodes| nodes.is_sorted_by(|(a, _), (b, _)| a < b), "order of nodes")
 }
 
 /// The records of shards, in ascending order of their ids.
-pub(crate) const SHARD_RECORDS: CheckedListFormat<ShardRecord> = CheckedListFormat(
-    ListFormat::U16(1 + limits::SHARDS_MAX as usize, "number of shards"),
+pub(crate) const SHARD_RECORDS: ValidatedListCodec<ShardRecord> = ValidatedListCodec(
+    LengthPrefixedListCodec::U16(1 + limits::SHARDS_MAX as usize, "number of shards"),
     |records| records.is_sorted_by(|a, b| a.group.shard < b.group.shard),
     "order of shards",
 );
 
-const REPLICAS: ListFormat = ListFormat::U16(limits::NODES_MAX, "number of replicas");
+const REPLICAS: LengthPrefixedListCodec = LengthPrefixedListCodec::U16(limits::NODES_MAX, "number of replicas");
 
 layout!(enum MetaCommand, "meta command" {
     1 => Bootstrap(bootstrap),
@@ -155,9 +156,9 @@ layout!(enum MetaCommand, "meta command" {
 layout!(struct InitialClusterMap { cluster, nodes: sorted_nodes_format(), shards: SHARD_RECORDS });
 layout!(struct NodeAddresses { peer, http });
 layout!(struct ShardRecord { group, phase, epoch, replicas: REPLICAS, slots: SLOTS });
-layout!(enum GroupPhase, "phase" { 0 => Creating, 1 => Active });
+layout!(enum GroupCreationPhase, "phase" { 0 => Creating, 1 => Active });
 
-layout!(enum MapDecision, "decision" {
+layout!(enum ClusterMapDecision, "decision" {
     1 => Begin { requested_by, history_max, request },
     2 => Place { shard, nodes: NODES },
     3 => RollBack { shard },

@@ -13,11 +13,15 @@
 //! these forms. A request without it keeps its bytes.
 
 use steadfast_codec::types::{ReleaseVersion, Revision, Slot};
-use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, FieldFormat, ListFormat, layout, limits};
+use steadfast_codec::{
+    ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, LengthPrefixedListCodec, layout, limits,
+};
 
 use crate::entry::call::CALLS;
 use crate::entry::increment::{IncrementCommand, IncrementTtlPolicy};
-use crate::entry::request::{BatchOptions, Condition, KeyCommand, Predicate, RequestMode, WriteRequest};
+use crate::entry::request::{
+    BatchExecutionContext, Condition, KeyCommand, Predicate, WriteAtomicityMode, WriteRequest,
+};
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
@@ -50,15 +54,15 @@ impl Encode for WriteRequest {
     fn put(&self, out: &mut impl ByteSink) {
         out.require(|| is_encodable_in_its_mode(self), "shape of a request");
         match &self.mode {
-            RequestMode::Single => encode_single(self, out),
-            RequestMode::Transaction { otherwise, read_bytes_max } => {
+            WriteAtomicityMode::Single => encode_single(self, out),
+            WriteAtomicityMode::Transaction { otherwise, read_bytes_max } => {
                 out.require(|| self.transaction_item_count() <= limits::TRANSACTION_ITEMS_MAX, "number of steps");
                 out.require(|| is_in_one_slot(self), "slot of a transaction");
                 (TRANSACTION, read_bytes_max, &self.conditions).put(out);
                 out.put_list16(self.commands.iter());
                 otherwise.put(out);
             }
-            RequestMode::Batch(options) => encode_batch(self, options, out),
+            WriteAtomicityMode::Batch(options) => encode_batch(self, options, out),
         }
     }
 }
@@ -77,14 +81,14 @@ pub(super) fn decode_write_request(tag: u8, input: &mut impl ByteSource) -> Resu
 fn is_encodable_in_its_mode(request: &WriteRequest) -> bool {
     let WriteRequest { conditions, commands, mode } = request;
     match (mode, &commands[..], &conditions[..]) {
-        (RequestMode::Single, [KeyCommand::Get(_) | KeyCommand::Call(_)], _) => false,
-        (RequestMode::Single, [_], []) => true,
-        (RequestMode::Single, [command], [Condition { key, predicate }]) => {
+        (WriteAtomicityMode::Single, [KeyCommand::Get(_) | KeyCommand::Call(_)], _) => false,
+        (WriteAtomicityMode::Single, [_], []) => true,
+        (WriteAtomicityMode::Single, [command], [Condition { key, predicate }]) => {
             command.key() == Some(key) && !matches!(predicate, Predicate::ValueIs(_))
         }
-        (RequestMode::Single, ..) => false,
-        (RequestMode::Transaction { .. }, ..) => request.all_commands().all(|it| it.key().is_some()),
-        (RequestMode::Batch(_), ..) => {
+        (WriteAtomicityMode::Single, ..) => false,
+        (WriteAtomicityMode::Transaction { .. }, ..) => request.all_commands().all(|it| it.key().is_some()),
+        (WriteAtomicityMode::Batch(_), ..) => {
             request.calls().count() == commands.len()
                 && conditions.iter().all(|condition| watched_revisions(condition).is_some())
                 && conditions.iter().filter_map(watched_revisions).is_sorted_by_key(|(_, it)| it.is_none())
@@ -131,7 +135,8 @@ fn decode_single(tag: u8, input: &mut impl ByteSource) -> Result<WriteRequest, D
 
 fn decode_transaction(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError> {
     // The three lists share one limit.
-    let list = |earlier: usize| ListFormat::U16(limits::TRANSACTION_ITEMS_MAX - earlier, "number of steps");
+    let list =
+        |earlier: usize| LengthPrefixedListCodec::U16(limits::TRANSACTION_ITEMS_MAX - earlier, "number of steps");
     let found_bytes_max = input.read()?;
     let conditions: Vec<Condition> = list(0).get(input)?;
     let then: Vec<KeyCommand> = list(conditions.len()).get(input)?;
@@ -157,7 +162,7 @@ fn watched_revisions(condition: &Condition) -> Option<(Revision, Option<Revision
     Some((revision, since))
 }
 
-fn encode_batch(request: &WriteRequest, options: &BatchOptions, out: &mut impl ByteSink) {
+fn encode_batch(request: &WriteRequest, options: &BatchExecutionContext, out: &mut impl ByteSink) {
     let has_rights = if options.script_rights.is_some() { HAS_RIGHTS } else { 0 };
     let has_release = if ReleaseVersion::V0_3 <= options.release { HAS_RELEASE } else { 0 };
     let watches = || request.conditions.iter().filter_map(watched_revisions);
@@ -182,7 +187,7 @@ fn decode_batch(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError
     let count = usize::from(input.read::<u16>()?);
     let watched: Vec<_> = input.read_items(count & !(HAS_RIGHTS | HAS_RELEASE))?;
     let (output_bytes_max, visits_max, seed) = input.read()?;
-    let mut options = BatchOptions { output_bytes_max, visits_max, seed, ..Default::default() };
+    let mut options = BatchExecutionContext { output_bytes_max, visits_max, seed, ..Default::default() };
     let calls = CALLS.decode_len(input)?;
     let commands = (0..calls).map(|_| input.read().map(KeyCommand::Call));
     let commands = commands.collect::<Result<_, _>>()?;
@@ -198,5 +203,5 @@ fn decode_batch(input: &mut impl ByteSource) -> Result<WriteRequest, DecodeError
         key,
         predicate: Predicate::Unchanged { revision, since: since.get(index).copied() },
     });
-    Ok(WriteRequest { conditions: conditions.collect(), commands, mode: RequestMode::Batch(options) })
+    Ok(WriteRequest { conditions: conditions.collect(), commands, mode: WriteAtomicityMode::Batch(options) })
 }

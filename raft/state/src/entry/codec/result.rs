@@ -15,8 +15,8 @@ use steadfast_codec::types::{LogTime, Revision};
 use steadfast_codec::{ByteSink, ByteSource, DecodeError, Encode, layout, limits};
 
 use crate::entry::increment::{IncrementError, IncrementResult};
-use crate::entry::reply::{AbortReason, KeyResult, VersionedValue, WriteResult};
-use crate::entry::request::RequestMode;
+use crate::entry::reply::{AbortReason, KeyCommandResult, VersionedValue, WriteResult};
+use crate::entry::request::WriteAtomicityMode;
 
 const STORED: u8 = 1;
 const DELETED: u8 = 2;
@@ -27,7 +27,7 @@ const TRANSACTED: u8 = 6;
 const ABORTED: u8 = 7;
 const OUTPUTS: u8 = 8;
 
-layout!(enum KeyResult, "step result" {
+layout!(enum KeyCommandResult, "step result" {
     1 => Found(found),
     2 => Stored { created, deadline },
     3 => Deleted { existed },
@@ -45,33 +45,33 @@ layout!(enum AbortReason, "obstacle" { 1 => Increment(error), 2 => ReadTooLarge,
 /// Appends the result of a request of this mode, after which the shard had this revision and time.
 pub fn encode_write_result(
     result: &WriteResult,
-    mode: &RequestMode,
+    mode: &WriteAtomicityMode,
     (revision, now): (Revision, LogTime),
     out: &mut impl ByteSink,
 ) {
     let left_ms = |deadline: Option<LogTime>| Some(deadline?.0.saturating_sub(now.0).max(1));
     match (mode, result) {
-        (RequestMode::Batch(_), WriteResult::Executed { results, .. }) => {
+        (WriteAtomicityMode::Batch(_), WriteResult::Executed { results, .. }) => {
             (OUTPUTS, true).put(out);
             out.put_len32(results.len());
             result.outputs().for_each(|output| output.put(out));
         }
-        (RequestMode::Batch(_), _) => (OUTPUTS, false).put(out),
+        (WriteAtomicityMode::Batch(_), _) => (OUTPUTS, false).put(out),
         (_, WriteResult::ConditionFailed { current }) => (CONDITION_FAILED, current).put(out),
-        (RequestMode::Single, WriteResult::Aborted { reason: AbortReason::Increment(why), .. }) => {
+        (WriteAtomicityMode::Single, WriteResult::Aborted { reason: AbortReason::Increment(why), .. }) => {
             (NOT_INCREMENTED, why).put(out);
         }
         (_, WriteResult::Aborted { succeeded, index, reason }) => {
             (ABORTED, succeeded, index, reason).put(out);
         }
         (_, WriteResult::Executed { succeeded, changed, results }) => match (mode, &results[..]) {
-            (RequestMode::Single, [KeyResult::Stored { created, deadline }]) => {
+            (WriteAtomicityMode::Single, [KeyCommandResult::Stored { created, deadline }]) => {
                 (STORED, created, revision, left_ms(*deadline)).put(out);
             }
-            (RequestMode::Single, [KeyResult::Deleted { existed }]) => {
+            (WriteAtomicityMode::Single, [KeyCommandResult::Deleted { existed }]) => {
                 (DELETED, existed, revision).put(out);
             }
-            (RequestMode::Single, [KeyResult::Incremented(it)]) => {
+            (WriteAtomicityMode::Single, [KeyCommandResult::Incremented(it)]) => {
                 (INCREMENTED, it.value, it.created, revision, left_ms(it.deadline)).put(out);
             }
             _transaction => {
@@ -89,17 +89,17 @@ pub fn decode_write_result(input: &mut impl ByteSource, now: LogTime) -> Result<
     Ok(match input.read()? {
         STORED => {
             let (created, _, left_ms): (_, Revision, _) = input.read()?;
-            single(KeyResult::Stored { created, deadline: deadline(left_ms) })
+            single(KeyCommandResult::Stored { created, deadline: deadline(left_ms) })
         }
         DELETED => {
             let (existed, _): (_, Revision) = input.read()?;
-            single(KeyResult::Deleted { existed })
+            single(KeyCommandResult::Deleted { existed })
         }
         CONDITION_FAILED => WriteResult::ConditionFailed { current: input.read()? },
         INCREMENTED => {
             let (value, created, _, left_ms): (_, _, Revision, _) = input.read()?;
             let deadline = deadline(left_ms);
-            single(KeyResult::Incremented(IncrementResult { value, created, deadline }))
+            single(KeyCommandResult::Incremented(IncrementResult { value, created, deadline }))
         }
         NOT_INCREMENTED => {
             let reason = AbortReason::Increment(input.read()?);
@@ -115,7 +115,7 @@ pub fn decode_write_result(input: &mut impl ByteSource, now: LogTime) -> Result<
             WriteResult::Aborted { succeeded, index, reason }
         }
         OUTPUTS if input.read::<bool>()? => {
-            let outputs = (0..input.read::<u32>()?).map(|_| input.read().map(KeyResult::Output));
+            let outputs = (0..input.read::<u32>()?).map(|_| input.read().map(KeyCommandResult::Output));
             let results = outputs.collect::<Result<_, _>>()?;
             WriteResult::Executed { succeeded: true, changed: false, results }
         }

@@ -8,14 +8,14 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use steadfast_codec::types::{Key, LogTime, Revision, Value};
 
-use crate::keyspace::stored::StoredKey;
+use crate::keyspace::stored::StoredKeyValue;
 use crate::keyspace::tree::{DeadlineOrder, FANOUT, KeyOrder, KeyTree, KeyTreeChild, KeyTreeNode, TreeOrder};
 
-fn numbered_key(number: u64, revision: u64) -> StoredKey {
+fn numbered_key(number: u64, revision: u64) -> StoredKeyValue {
     let deadline = Some(LogTime(number % 7));
     // Half of them differ only after the prefix that branches compare first.
     let prefix = if number.is_multiple_of(2) { "k" } else { "a long, common prefix" };
-    StoredKey::new(&test_key(&format!("{prefix}{number}")), &test_value("v"), Revision(revision), deadline)
+    StoredKeyValue::new(&test_key(&format!("{prefix}{number}")), &test_value("v"), Revision(revision), deadline)
 }
 
 /// Checks invariants 1 to 4 and 6 of a subtree, whose places lie within these bounds. Returns how many
@@ -62,7 +62,7 @@ fn check_subtree<O: TreeOrder>(
     }
 }
 
-fn check_tree<O: TreeOrder>(tree: &KeyTree<O>, expected: &BTreeMap<Vec<u8>, StoredKey>) {
+fn check_tree<O: TreeOrder>(tree: &KeyTree<O>, expected: &BTreeMap<Vec<u8>, StoredKeyValue>) {
     let (count, _) = check_subtree::<O>(&tree.root, Bound::Unbounded, Bound::Unbounded, true);
     assert_eq!((count, tree.len()), (expected.len(), expected.len()));
     assert!(tree.iter().eq(expected.values()));
@@ -140,7 +140,7 @@ fn remove_range_and_retain_match_a_btree_map() {
         tree.remove_range(&places[from], to.map(Vec::as_slice));
         expected.retain(|key, _| *key < places[from] || to.is_some_and(|to| to <= key));
         check_tree(&tree, &expected);
-        let stays = |it: &StoredKey| it.revision().0 % [2, 70, 10_000][round / 8] == 1;
+        let stays = |it: &StoredKeyValue| it.revision().0 % [2, 70, 10_000][round / 8] == 1;
         tree.retain(&stays);
         expected.retain(|_, it| stays(it));
         check_tree(&tree, &expected);
@@ -154,7 +154,7 @@ fn remove_range_and_retain_match_a_btree_map() {
 
 /// Invariant 5.
 #[test]
-fn tree_merges_leaves_after_removals() {
+fn keyspace_tree_merges_leaves_after_removals() {
     let mut tree = KeyTree::<KeyOrder>::default();
     let all: Vec<_> = (0..20_000).map(|number| numbered_key(number, 1)).collect();
     all.iter().for_each(|stored| drop(tree.insert(stored.clone())));
@@ -176,7 +176,7 @@ fn count_leaves(node: &KeyTreeNode) -> usize {
 
 /// What was replaced or removed is gone, wherever the tree had been split at it.
 #[test]
-fn replaced_items_are_freed() {
+fn keyspace_tree_frees_replaced_items() {
     let mut tree = KeyTree::<KeyOrder>::default();
     let old: Vec<_> = (0..5_000).map(|number| numbered_key(number, 1)).collect();
     old.iter().for_each(|stored| drop(tree.insert(stored.clone())));

@@ -21,9 +21,9 @@
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
-use steadfast_codec::{ByteSink, ByteSource, Decode, DecodeError, Encode, FieldFormat, NODE_OR_ZERO, layout};
+use steadfast_codec::{ByteSink, ByteSource, CustomFieldCodec, Decode, DecodeError, Encode, NODE_OR_ZERO, layout};
 
-use super::{ClusterMap, NodePhase, NodeRecord, OperationRecord};
+use super::{ClusterMap, MembershipOperationRecord, NodePhase, NodeRecord};
 use crate::entry::codec::{SHARD_RECORDS, sorted_nodes_format};
 
 const JOINING: u8 = 0;
@@ -81,7 +81,7 @@ impl ClusterMap {
     }
 }
 
-layout!(struct OperationRecord { node: NODE_OR_ZERO, requested_by, started_at, changes_made, ended, request });
+layout!(struct MembershipOperationRecord { node: NODE_OR_ZERO, requested_by, started_at, changes_made, ended, request });
 
 impl Encode for NodePhase {
     fn put(&self, out: &mut impl ByteSink) {

@@ -3,21 +3,25 @@
 //! The proposer has checked, against this same version of the map, that a decision is sensible
 //! (reachability, capacity). This module only rejects what would make the map inconsistent.
 
-use steadfast_codec::types::{LogTime, NodeId, OperationId, ReplicaId, ShardId};
+use steadfast_codec::types::{LogTime, MembershipOperationId, NodeId, ReplicaId, ShardId};
 
-use super::{ClusterMap, NodePhase, NodeRecord, OperationRecord};
-use crate::entry::membership::{MapDecision, MembershipRequest, NodeAddresses, PendingMembershipChange};
-use crate::entry::meta::GroupPhase;
+use super::{ClusterMap, MembershipOperationRecord, NodePhase, NodeRecord};
+use crate::entry::membership::{ClusterMapDecision, MembershipRequest, NodeAddresses, PendingMembershipChange};
+use crate::entry::meta::GroupCreationPhase;
 
 impl ClusterMap {
     /// Whether a decision is valid and would change anything.
-    pub(super) fn is_valid_decision(&self, decision: &MapDecision) -> bool {
+    pub(super) fn is_valid_decision(&self, decision: &ClusterMapDecision) -> bool {
         match decision {
-            MapDecision::Begin { request, .. } => self.is_valid_request(request),
-            MapDecision::Place { shard, nodes } => self.is_valid_placement(*shard, nodes),
-            MapDecision::RollBack { shard } => self.changes.get(shard).is_some_and(|change| !change.is_rolling_back),
-            MapDecision::RemoveNode { node } => self.can_remove_node(*node),
-            MapDecision::End { operation, .. } => self.operations.get(operation).is_some_and(|it| it.ended.is_none()),
+            ClusterMapDecision::Begin { request, .. } => self.is_valid_request(request),
+            ClusterMapDecision::Place { shard, nodes } => self.is_valid_placement(*shard, nodes),
+            ClusterMapDecision::RollBack { shard } => {
+                self.changes.get(shard).is_some_and(|change| !change.is_rolling_back)
+            }
+            ClusterMapDecision::RemoveNode { node } => self.can_remove_node(*node),
+            ClusterMapDecision::End { operation, .. } => {
+                self.operations.get(operation).is_some_and(|it| it.ended.is_none())
+            }
         }
     }
 
@@ -49,7 +53,7 @@ impl ClusterMap {
         let joined = |node: &NodeId| self.nodes.get(node).is_some_and(|record| record.phase != NodePhase::Joining);
         let is_once = |(at, node): (usize, &NodeId)| !nodes[..at].contains(node);
         let now = record.replicas.iter().map(|replica| replica.node());
-        record.phase == GroupPhase::Active
+        record.phase == GroupCreationPhase::Active
             && !self.changes.contains_key(&shard)
             && !nodes.is_empty()
             && nodes.iter().all(joined)
@@ -71,15 +75,15 @@ impl ClusterMap {
     }
 
     /// Applies a decision that [`ClusterMap::is_valid_decision`] accepted.
-    pub(super) fn apply_decision(&mut self, decision: &MapDecision, now: LogTime) {
+    pub(super) fn apply_decision(&mut self, decision: &ClusterMapDecision, now: LogTime) {
         match decision {
-            MapDecision::Begin { request, requested_by, history_max } => {
+            ClusterMapDecision::Begin { request, requested_by, history_max } => {
                 let node = self.begin_operation(request);
                 let is_done = matches!(
                     request,
                     MembershipRequest::Undrain { .. } | MembershipRequest::Pause | MembershipRequest::Resume
                 );
-                let record = OperationRecord {
+                let record = MembershipOperationRecord {
                     request: request.clone(),
                     node,
                     requested_by: requested_by.clone(),
@@ -87,17 +91,17 @@ impl ClusterMap {
                     ended: is_done.then_some((now, None)),
                     changes_made: 0,
                 };
-                self.operations.insert(OperationId(self.version.0), record);
+                self.operations.insert(MembershipOperationId(self.version.0), record);
                 self.prune_operations((*history_max).into());
             }
-            MapDecision::Place { shard, nodes } => self.place_replicas(*shard, nodes),
-            MapDecision::RollBack { shard } => {
+            ClusterMapDecision::Place { shard, nodes } => self.place_replicas(*shard, nodes),
+            ClusterMapDecision::RollBack { shard } => {
                 if let Some(change) = self.changes.get_mut(shard) {
                     change.is_rolling_back = true;
                 }
             }
-            MapDecision::RemoveNode { node } => self.remove_node(*node),
-            MapDecision::End { operation, failed } => {
+            ClusterMapDecision::RemoveNode { node } => self.remove_node(*node),
+            ClusterMapDecision::End { operation, failed } => {
                 if let Some(operation) = self.operations.get_mut(operation) {
                     operation.ended = Some((now, failed.clone()));
                 }
@@ -193,7 +197,7 @@ impl ClusterMap {
     /// Forgets the oldest operations that have ended, beyond `kept`.
     fn prune_operations(&mut self, kept: usize) {
         let ended = self.operations.iter().filter(|(_, it)| it.ended.is_some());
-        let ended: Vec<OperationId> = ended.map(|(id, _)| *id).collect();
+        let ended: Vec<MembershipOperationId> = ended.map(|(id, _)| *id).collect();
         for operation in &ended[..ended.len().saturating_sub(kept)] {
             self.operations.remove(operation);
         }

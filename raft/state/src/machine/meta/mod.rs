@@ -28,14 +28,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use steadfast_codec::types::{
-    ClusterId, GroupId, LogTime, MapEpoch, NodeId, OperationId, ReleaseVersion, ReplicaId, ShardId,
+    ClusterId, GroupId, LogTime, MembershipOperationId, NodeId, ReleaseVersion, ReplicaId, ShardId, SlotMapEpoch,
 };
 
 use crate::entry::access::UserDirectory;
 use crate::entry::eviction::EvictionPolicy;
 use crate::entry::library::FunctionLibraries;
 use crate::entry::membership::{MembershipRequest, NodeAddresses, PendingMembershipChange};
-use crate::entry::meta::{GroupPhase, InitialClusterMap, MetaCommand, ShardRecord};
+use crate::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, ShardRecord};
 use crate::entry::namespace::NamespaceTable;
 
 mod bytes;
@@ -43,7 +43,7 @@ mod decide;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterMap {
-    version: MapEpoch,
+    version: SlotMapEpoch,
     cluster: ClusterId,
     nodes: BTreeMap<NodeId, NodeRecord>,
     /// The highest id that a node was given.
@@ -51,7 +51,7 @@ pub struct ClusterMap {
     shards: BTreeMap<ShardId, ShardRecord>,
     changes: BTreeMap<ShardId, PendingMembershipChange>,
     paused: bool,
-    operations: BTreeMap<OperationId, OperationRecord>,
+    operations: BTreeMap<MembershipOperationId, MembershipOperationRecord>,
     /// The minimum release that all nodes run.
     release: ReleaseVersion,
     eviction: EvictionPolicy,
@@ -85,7 +85,7 @@ pub enum NodePhase {
 
 /// An operator's request and its progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OperationRecord {
+pub struct MembershipOperationRecord {
     pub request: MembershipRequest,
     /// The node concerned (for a new one, its new id). `None`: all nodes.
     pub node: Option<NodeId>,
@@ -100,7 +100,7 @@ pub struct OperationRecord {
 
 impl ClusterMap {
     /// Returns the number of changes so far. 0: the cluster is not bootstrapped yet.
-    pub fn version(&self) -> MapEpoch {
+    pub fn version(&self) -> SlotMapEpoch {
         self.version
     }
 
@@ -155,7 +155,7 @@ impl ClusterMap {
         self.paused
     }
 
-    pub fn operations(&self) -> &BTreeMap<OperationId, OperationRecord> {
+    pub fn operations(&self) -> &BTreeMap<MembershipOperationId, MembershipOperationRecord> {
         &self.operations
     }
 
@@ -186,7 +186,7 @@ impl ClusterMap {
     /// Whether `command` would change anything.
     pub(super) fn is_changed_by(&self, command: &MetaCommand) -> bool {
         match command {
-            MetaCommand::Bootstrap(_) => self.version == MapEpoch(0),
+            MetaCommand::Bootstrap(_) => self.version == SlotMapEpoch(0),
             MetaCommand::Activate { group, epoch } => self.is_creating(*group, *epoch),
             MetaCommand::Announce { node, addresses } => {
                 self.nodes.get(node).is_some_and(|record| record.addresses != *addresses)
@@ -207,9 +207,9 @@ impl ClusterMap {
         }
     }
 
-    fn is_creating(&self, group: GroupId, epoch: MapEpoch) -> bool {
+    fn is_creating(&self, group: GroupId, epoch: SlotMapEpoch) -> bool {
         self.shards.get(&group.shard).is_some_and(|record| {
-            record.group == group && record.epoch == epoch && record.phase == GroupPhase::Creating
+            record.group == group && record.epoch == epoch && record.phase == GroupCreationPhase::Creating
         })
     }
 
@@ -220,7 +220,7 @@ impl ClusterMap {
             MetaCommand::Bootstrap(first) => self.bootstrap(first),
             MetaCommand::Activate { group, .. } => {
                 if let Some(record) = self.shards.get_mut(&group.shard) {
-                    record.phase = GroupPhase::Active;
+                    record.phase = GroupCreationPhase::Active;
                 }
             }
             MetaCommand::Announce { node, addresses } => {

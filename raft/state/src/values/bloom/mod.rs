@@ -24,7 +24,7 @@ mod tests;
 use bytes::{Buf, BufMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::sequence::{ItemRef, ItemSequence};
+use super::sequence::{ItemSequence, SequenceItemRef};
 use crate::context::SeededRng;
 use crate::failure::Failure;
 
@@ -68,7 +68,7 @@ pub(crate) struct BloomHeader {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Layer {
+pub(crate) struct BloomLayer {
     number: u8,
     capacity: u64,
     /// How many bits an item sets.
@@ -100,14 +100,14 @@ impl BloomHeader {
     }
 
     /// Returns the layers that its items need: at least one, and no more than it may have.
-    pub(crate) fn layers(self) -> impl Iterator<Item = Layer> {
+    pub(crate) fn layers(self) -> impl Iterator<Item = BloomLayer> {
         // The error rates of a filter that scales are a half, a quarter and so on of the whole.
         let hashes = HASHES_MAX.min(self.hashes + u8::from(self.expansion != 0));
         let mut left = self.items;
-        let first = Layer { number: 1, capacity: self.capacity, hashes };
+        let first = BloomLayer { number: 1, capacity: self.capacity, hashes };
         std::iter::successors(Some(first), move |last| {
             left = left.saturating_sub(last.capacity);
-            (0 < left && self.expansion != 0 && last.number < LAYERS_MAX).then(|| Layer {
+            (0 < left && self.expansion != 0 && last.number < LAYERS_MAX).then(|| BloomLayer {
                 number: last.number + 1,
                 capacity: LAYER_CAPACITY_MAX.min(last.capacity * u64::from(self.expansion)),
                 hashes: HASHES_MAX.min(last.hashes + 1),
@@ -120,7 +120,7 @@ impl BloomHeader {
     }
 }
 
-impl Layer {
+impl BloomLayer {
     /// Returns the number of its blocks, and the bytes of each.
     fn block_layout(self) -> (usize, usize) {
         // A plain filter needs 1.44 k bits an item. 1.5 k + k^2 / 128 makes up for blocks that fill unevenly.
@@ -166,7 +166,7 @@ impl Bloom {
     }
 
     /// Returns up to `count` records from an address on, within about `bytes`, and the next address: 0 at the end.
-    pub(crate) fn export_page(&self, from: u64, count: usize, bytes: usize) -> (Vec<ItemRef<'_>>, u64) {
+    pub(crate) fn export_page(&self, from: u64, count: usize, bytes: usize) -> (Vec<SequenceItemRef<'_>>, u64) {
         let fitting = usize::try_from(bytes as u64 / BLOCK_BYTES_MAX).unwrap_or(count);
         let mut records = self.0.range(self.0.search(&from.to_be_bytes()).0..self.0.len());
         let part = records.by_ref().take(count.min(fitting).max(1)).collect();
@@ -193,7 +193,7 @@ impl Bloom {
     pub(crate) fn contains(&self, item: &[u8]) -> bool {
         self.header().layers().any(|layer| {
             let (address, hash) = layer.locate_block(item);
-            let Some(block) = self.0.search(&address).1.map(ItemRef::bytes) else { return false };
+            let Some(block) = self.0.search(&address).1.map(SequenceItemRef::bytes) else { return false };
             layer.bit_positions(hash, block.len()).all(|(at, mask)| block[at] & mask != 0)
         })
     }

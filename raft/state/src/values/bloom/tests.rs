@@ -8,7 +8,7 @@ fn filled_filter(header: BloomHeader, items: u32) -> Bloom {
 }
 
 #[test]
-fn filters_have_no_false_negatives_and_meet_their_error_rate() {
+fn bloom_filters_have_no_false_negatives_and_meet_their_error_rate() {
     for (capacity, expansion) in [(3_100, 0), (100, 2), (620, 1)] {
         let filter = filled_filter(BloomHeader { capacity, expansion, hashes: 5, items: 0 }, 3_100);
         let found = |item: &u32| filter.contains(&item.to_be_bytes());
@@ -20,9 +20,9 @@ fn filters_have_no_false_negatives_and_meet_their_error_rate() {
 
 /// Low rates cannot be sampled, so they are computed: the load of a block has a Poisson distribution.
 #[test]
-fn full_layers_meet_every_error_rate() {
+fn full_bloom_filter_layers_meet_every_error_rate() {
     for hashes in 2..=HASHES_MAX {
-        let (blocks, bytes) = Layer { number: 1, capacity: CAPACITY_MAX, hashes }.block_layout();
+        let (blocks, bytes) = BloomLayer { number: 1, capacity: CAPACITY_MAX, hashes }.block_layout();
         let (mean, k) = (CAPACITY_MAX as f64 / blocks as f64, f64::from(hashes));
         let (mut log_probability, mut rate) = (-mean, 0.0);
         for load in (1..4_000).map(f64::from) {
@@ -34,13 +34,13 @@ fn full_layers_meet_every_error_rate() {
 }
 
 #[test]
-fn adding_an_item_touches_one_block_of_the_largest_filter() {
+fn largest_bloom_filter_allocates_only_one_block_per_added_item() {
     let largest = BloomHeader { capacity: CAPACITY_MAX, hashes: HASHES_MAX, ..BloomHeader::DEFAULT };
     assert_eq!([0, 1, 2].map(|items| filled_filter(largest, items).0.bytes()), [27, 1_035, 2_043]);
 }
 
 #[test]
-fn a_filter_at_its_layer_limit_rejects_items() {
+fn bloom_filter_at_its_layer_limit_rejects_items() {
     let header = BloomHeader { capacity: 1, expansion: 1, ..BloomHeader::DEFAULT };
     let mut filter = filled_filter(header, LAYERS_MAX.into());
     filter.take_changed();
@@ -50,9 +50,9 @@ fn a_filter_at_its_layer_limit_rejects_items() {
 
 /// Logs and snapshots depend on the sizes of layers and on which bits an item sets.
 #[test]
-fn filter_encoding_is_stable() {
+fn bloom_filter_encoding_is_stable() {
     let filter = filled_filter(BloomHeader::DEFAULT, 1_000);
-    let bytes: Vec<u8> = filter.0.iter().flat_map(ItemRef::bytes).copied().collect();
+    let bytes: Vec<u8> = filter.0.iter().flat_map(SequenceItemRef::bytes).copied().collect();
     assert_eq!((bytes.len(), crc32fast::hash(&bytes)), (3_368, 3_375_574_619));
 }
 
@@ -73,7 +73,7 @@ fn paged_export_misses_no_item_while_a_filter_grows() {
 }
 
 #[test]
-fn corrupt_filters_never_panic() {
+fn corrupt_bloom_filters_never_panic() {
     let whole = filled_filter(BloomHeader { capacity: 2, ..BloomHeader::DEFAULT }, 5);
     let (mut rng, mut used) = (SeededRng::new(1), 0);
     for _ in 0..3_000 {

@@ -6,10 +6,10 @@ use bytes::{Buf, BufMut};
 use steadfast_codec::types::LogTime;
 
 use super::id::{ID_BYTES, StreamEntryId};
-use crate::context::VisitBudget;
+use crate::context::ItemVisitBudget;
 use crate::failure::Failure;
 use crate::values::map::{length_prefixed_range, put_length_prefixed};
-use crate::values::sequence::ItemRef;
+use crate::values::sequence::SequenceItemRef;
 use crate::values::stream::{CONSUMER, CONSUMER_PENDING, GROUP, PENDING, Stream, StreamMetadata};
 
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +73,7 @@ fn number_prefix(kind: u8, number: u64) -> [u8; 9] {
     place
 }
 
-fn split_named_record(record: ItemRef<'_>, at: usize) -> (ItemRef<'_>, &[u8]) {
+fn split_named_record(record: SequenceItemRef<'_>, at: usize) -> (SequenceItemRef<'_>, &[u8]) {
     let name = length_prefixed_range(record.bytes(), at);
     let value = &record.bytes()[name.end..];
     (record.slice(name), value)
@@ -86,7 +86,7 @@ impl Stream {
     }
 
     /// Returns all groups with their names, in name order.
-    pub(crate) fn groups(&self) -> Vec<(ItemRef<'_>, ConsumerGroup)> {
+    pub(crate) fn groups(&self) -> Vec<(SequenceItemRef<'_>, ConsumerGroup)> {
         let records = self.0.range(self.prefix_range(&[GROUP]));
         let groups = records.map(|record| split_named_record(record, 1));
         let mut groups: Vec<_> = groups.map(|(name, value)| (name, ConsumerGroup::decode(value))).collect();
@@ -132,7 +132,7 @@ impl Stream {
     }
 
     /// Returns all consumers of a group with their names, in name order.
-    pub(crate) fn consumers(&self, group: ConsumerGroup) -> Vec<(ItemRef<'_>, StreamConsumer)> {
+    pub(crate) fn consumers(&self, group: ConsumerGroup) -> Vec<(SequenceItemRef<'_>, StreamConsumer)> {
         let records = self.0.range(self.prefix_range(&number_prefix(CONSUMER, group.number)));
         let consumers = records.map(|record| split_named_record(record, 9));
         let mut all: Vec<_> = consumers.map(|(name, it)| (name, StreamConsumer::decode(it))).collect();
@@ -157,7 +157,7 @@ impl Stream {
         &mut self,
         group: ConsumerGroup,
         name: &[u8],
-        mut visits: VisitBudget<'_>,
+        mut visits: ItemVisitBudget<'_>,
     ) -> Result<usize, Failure> {
         let Some(consumer) = self.consumer(group, name) else { return Ok(0) };
         let places = self.consumer_pending_range(consumer, &(StreamEntryId::ZERO..=StreamEntryId::MAX));

@@ -32,7 +32,7 @@ use bytes::{Buf, BufMut, Bytes};
 use steadfast_codec::limits;
 
 use super::map::{length_prefixed_range, put_length_prefixed};
-use super::sequence::{ItemRef, ItemSequence};
+use super::sequence::{ItemSequence, SequenceItemRef};
 use crate::context::ReplyBudget;
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
@@ -68,7 +68,7 @@ pub(crate) struct StreamMetadata {
 #[derive(Clone, Copy, Debug)]
 pub struct StreamEntry<'a> {
     pub id: StreamEntryId,
-    record: ItemRef<'a>,
+    record: SequenceItemRef<'a>,
 }
 
 impl StreamMetadata {
@@ -86,12 +86,12 @@ impl StreamMetadata {
 }
 
 impl<'a> StreamEntry<'a> {
-    fn from_record(record: ItemRef<'a>) -> Self {
+    fn from_record(record: SequenceItemRef<'a>) -> Self {
         Self { id: StreamEntryId::from_prefix(&record.bytes()[1..]), record }
     }
 
     /// Returns its fields and values, alternating.
-    pub(crate) fn fields(self) -> impl Iterator<Item = ItemRef<'a>> {
+    pub(crate) fn fields(self) -> impl Iterator<Item = SequenceItemRef<'a>> {
         let mut at = 1 + ID_BYTES;
         std::iter::from_fn(move || {
             let text = (at < self.record.len()).then(|| length_prefixed_range(self.record.bytes(), at))?;

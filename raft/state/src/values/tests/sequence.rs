@@ -3,20 +3,20 @@
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::values::sequence::{Child, FANOUT, ItemRef, ItemSequence, LEAF_BYTES, Node};
+use crate::values::sequence::{FANOUT, ItemSequence, LEAF_BYTES, SequenceChild, SequenceItemRef, SequenceNode};
 
 /// Checks invariants 1 to 3 of a subtree. Returns how many entries it has, and how deep it is.
-fn check_subtree(node: &Node, is_root: bool) -> (usize, u32) {
+fn check_subtree(node: &SequenceNode, is_root: bool) -> (usize, u32) {
     match node {
-        Node::Leaf(leaf) => {
+        SequenceNode::Leaf(leaf) => {
             assert!(is_root || 0 < leaf.len(), "an empty leaf");
             assert!(leaf.len() < 2 || leaf.bytes() < 3 * LEAF_BYTES, "{} bytes", leaf.bytes());
             (leaf.len(), 0)
         }
-        Node::Branch(children) => {
+        SequenceNode::Branch(children) => {
             let least = if is_root { 2 } else { 1 };
             assert!((least..=FANOUT).contains(&children.len()), "{} children", children.len());
-            let checked = children.iter().map(|Child { len, bytes, node, .. }| {
+            let checked = children.iter().map(|SequenceChild { len, bytes, node, .. }| {
                 let (count, depth) = check_subtree(node, false);
                 assert_eq!((count, node.totals().1), (*len, *bytes));
                 (count, depth)
@@ -33,7 +33,7 @@ fn assert_sequence_eq(sequence: &ItemSequence, expected: &[Vec<u8>]) {
     assert_eq!(check_subtree(&sequence.root, true).0, expected.len());
     assert_eq!(sequence.len(), expected.len());
     assert_eq!(sequence.bytes(), expected.iter().map(|it| it.len() as u64).sum::<u64>());
-    assert!(sequence.iter().map(ItemRef::bytes).eq(expected.iter().map(|it| &it[..])));
+    assert!(sequence.iter().map(SequenceItemRef::bytes).eq(expected.iter().map(|it| &it[..])));
     let backwards = sequence.iter_rev().map(|(at, item)| (at, item.bytes()));
     assert!(backwards.eq(expected.iter().map(|it| &it[..]).enumerate().rev()));
 }
@@ -88,7 +88,7 @@ fn sequence_matches_a_vec_model() {
             }
             if !expected.is_empty() {
                 let at = random.random_range(0..expected.len());
-                assert_eq!(sequence.get(at).map(ItemRef::bytes), Some(&expected[at][..]));
+                assert_eq!(sequence.get(at).map(SequenceItemRef::bytes), Some(&expected[at][..]));
             }
         }
         assert_sequence_eq(&sequence, &expected);
@@ -118,9 +118,9 @@ fn sequence_merges_leaves_after_removals() {
     assert!(leaves <= 16 * usize::try_from(sequence.bytes()).expect("a few") / LEAF_BYTES + 1, "{leaves} leaves");
 }
 
-fn count_leaves(node: &Node) -> usize {
+fn count_leaves(node: &SequenceNode) -> usize {
     match node {
-        Node::Leaf(_) => 1,
-        Node::Branch(children) => children.iter().map(|child| count_leaves(&child.node)).sum(),
+        SequenceNode::Leaf(_) => 1,
+        SequenceNode::Branch(children) => children.iter().map(|child| count_leaves(&child.node)).sum(),
     }
 }

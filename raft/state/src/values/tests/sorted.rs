@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::values::map::{FieldMap, FieldPair, ORDERED_NAMES_MAX};
-use crate::values::sequence::ItemRef;
+use crate::values::sequence::SequenceItemRef;
 use crate::values::zset::SortedSet;
 
 fn seeded_rng() -> StdRng {
@@ -33,7 +33,7 @@ fn field_map_matches_a_btree_map() {
     for round in 0..6 {
         for _ in 0..4_000 {
             let name = random_name(&mut random);
-            assert_eq!(map.get(&name).map(ItemRef::bytes), expected.get(&name).map(|it: &Vec<u8>| &it[..]));
+            assert_eq!(map.get(&name).map(SequenceItemRef::bytes), expected.get(&name).map(|it: &Vec<u8>| &it[..]));
             if round % 3 == 2 || random.random_ratio(1, 5) {
                 assert_eq!(map.remove(&name), expected.remove(&name).is_some());
             } else {
@@ -47,7 +47,7 @@ fn field_map_matches_a_btree_map() {
 }
 
 #[test]
-fn small_maps_iterate_in_name_order() {
+fn small_hashes_iterate_in_field_name_order() {
     let mut map = FieldMap::default();
     (0..ORDERED_NAMES_MAX).rev().for_each(|number| {
         map.set(format!("{number:04}").as_bytes(), b"");
@@ -68,7 +68,7 @@ fn hash_order_of_names_is_stable() {
 }
 
 #[test]
-fn scan_returns_each_surviving_item_exactly_once() {
+fn collection_scan_returns_each_surviving_item_exactly_once() {
     let mut random = seeded_rng();
     let mut map = FieldMap::default();
     let stays: BTreeSet<Vec<u8>> = (0..3_000).map(|n| format!("stays {n}").into_bytes()).collect();

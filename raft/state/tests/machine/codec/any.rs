@@ -97,10 +97,10 @@ pub(super) fn any_addresses() -> impl Strategy<Value = NodeAddresses> {
 }
 
 pub(super) fn any_shard_record() -> impl Strategy<Value = ShardRecord> {
-    let phase = prop_oneof![Just(GroupPhase::Creating), Just(GroupPhase::Active)];
+    let phase = prop_oneof![Just(GroupCreationPhase::Creating), Just(GroupCreationPhase::Active)];
     let replicas = vec(any::<u64>().prop_map(ReplicaId), 0..5);
     (any::<u64>(), phase, replicas, any_slots(), any::<u64>()).prop_map(|(group, phase, replicas, slots, epoch)| {
-        ShardRecord { group: GroupId::from_bits(group), phase, replicas, slots, epoch: MapEpoch(epoch) }
+        ShardRecord { group: GroupId::from_bits(group), phase, replicas, slots, epoch: SlotMapEpoch(epoch) }
     })
 }
 
@@ -116,23 +116,25 @@ pub(crate) fn any_meta_command() -> impl Strategy<Value = MetaCommand> {
         1 => (shard(), 0..9_u64, any::<bool>())
             .prop_map(|(shard, number, completed)| MetaCommand::MembershipChanged { shard, number, completed }),
         4 => (0..9_u64, any_decision()).prop_map(|(at, decision)| MetaCommand::Decide {
-            at: MapEpoch(at),
+            at: SlotMapEpoch(at),
             decision: Box::new(decision)
         }),
     ]
 }
 
-pub(super) fn any_decision() -> impl Strategy<Value = MapDecision> {
+pub(super) fn any_decision() -> impl Strategy<Value = ClusterMapDecision> {
     let node = || (0..5_u32).prop_map(NodeId);
     let shard = || (0..3_u32).prop_map(ShardId);
     prop_oneof![
-        (any_membership_request(), any_text(), any::<u16>())
-            .prop_map(|(request, requested_by, history_max)| MapDecision::Begin { request, requested_by, history_max }),
-        (shard(), vec(node(), 0..4)).prop_map(|(shard, nodes)| MapDecision::Place { shard, nodes }),
-        shard().prop_map(|shard| MapDecision::RollBack { shard }),
-        node().prop_map(|node| MapDecision::RemoveNode { node }),
-        (0..9_u64, proptest::option::of(any_text()))
-            .prop_map(|(operation, failed)| { MapDecision::End { operation: OperationId(operation), failed } }),
+        (any_membership_request(), any_text(), any::<u16>()).prop_map(|(request, requested_by, history_max)| {
+            ClusterMapDecision::Begin { request, requested_by, history_max }
+        }),
+        (shard(), vec(node(), 0..4)).prop_map(|(shard, nodes)| ClusterMapDecision::Place { shard, nodes }),
+        shard().prop_map(|shard| ClusterMapDecision::RollBack { shard }),
+        node().prop_map(|node| ClusterMapDecision::RemoveNode { node }),
+        (0..9_u64, proptest::option::of(any_text())).prop_map(|(operation, failed)| {
+            ClusterMapDecision::End { operation: MembershipOperationId(operation), failed }
+        }),
     ]
 }
 
@@ -171,7 +173,7 @@ pub(crate) fn any_fixed_meta_command() -> impl Strategy<Value = MetaCommand> {
         }),
         (group(), 0..3_u64).prop_map(|(group, epoch)| MetaCommand::Activate {
             group: GroupId::from_bits(group),
-            epoch: MapEpoch(epoch)
+            epoch: SlotMapEpoch(epoch)
         }),
         ((0..5_u32).prop_map(NodeId), any_addresses())
             .prop_map(|(node, addresses)| MetaCommand::Announce { node, addresses }),
@@ -189,7 +191,8 @@ pub(super) fn any_command() -> impl Strategy<Value = LogCommand> {
         (any_key(), any_value(), ttl, any_condition(any::<u64>()))
             .prop_map(|(key, value, ttl, test)| single_command(KeyCommand::Put { key, value, ttl }, test)),
         (any_key(), any_condition(any::<u64>())).prop_map(|(key, test)| single_command(KeyCommand::Delete(key), test)),
-        (any_slots(), any::<u64>()).prop_map(|(slots, epoch)| LogCommand::OwnSlots { slots, epoch: MapEpoch(epoch) }),
+        (any_slots(), any::<u64>())
+            .prop_map(|(slots, epoch)| LogCommand::OwnSlots { slots, epoch: SlotMapEpoch(epoch) }),
         any_meta_command().prop_map(LogCommand::Meta),
         (any_increment(any_key(), 1..=limits::TTL_MS_MAX), any_condition(any::<u64>()))
             .prop_map(|(increment, test)| single_command(KeyCommand::Increment(increment.into()), test)),
@@ -202,19 +205,19 @@ pub(super) fn any_command() -> impl Strategy<Value = LogCommand> {
     ]
 }
 
-pub(super) fn any_step_result() -> impl Strategy<Value = KeyResult> {
+pub(super) fn any_step_result() -> impl Strategy<Value = KeyCommandResult> {
     let deadline = || any::<Option<u64>>().prop_map(|deadline| deadline.map(LogTime));
     let got = (any_value(), any::<u64>(), deadline());
     let got = got.prop_map(|(value, revision, deadline)| {
         let revision = Revision(revision);
-        KeyResult::Found(Some(VersionedValue { value, revision, deadline }))
+        KeyCommandResult::Found(Some(VersionedValue { value, revision, deadline }))
     });
     prop_oneof![
-        Just(KeyResult::Found(None)),
+        Just(KeyCommandResult::Found(None)),
         got,
-        (any::<bool>(), deadline()).prop_map(|(created, deadline)| KeyResult::Stored { created, deadline }),
-        any::<bool>().prop_map(|existed| KeyResult::Deleted { existed }),
-        any_increment_outcome().prop_map(KeyResult::Incremented),
+        (any::<bool>(), deadline()).prop_map(|(created, deadline)| KeyCommandResult::Stored { created, deadline }),
+        any::<bool>().prop_map(|existed| KeyCommandResult::Deleted { existed }),
+        any_increment_outcome().prop_map(KeyCommandResult::Incremented),
     ]
 }
 
@@ -238,7 +241,7 @@ fn any_policy() -> impl Strategy<Value = EvictionPolicy> {
     proptest::sample::select(EvictionPolicy::ALL.to_vec())
 }
 
-pub(super) fn any_entry() -> impl Strategy<Value = CommandEntry> {
+pub(super) fn any_entry() -> impl Strategy<Value = CommandBatchLogEntry> {
     let eviction = (any_policy(), any::<u64>(), any::<u32>(), vec(any::<u32>(), 0..4), vec(any::<(u8, u32)>(), 0..3));
     let eviction = eviction.prop_map(|(policy, bytes_max, keys_max, reads, namespace_reads)| EvictionDirective {
         policy,
@@ -249,7 +252,7 @@ pub(super) fn any_entry() -> impl Strategy<Value = CommandEntry> {
     });
     let eviction = proptest::option::of(eviction);
     (any::<u64>(), any::<u32>(), eviction, vec(any_command(), 0..6)).prop_map(
-        |(stamp, expired_max, eviction, commands)| CommandEntry {
+        |(stamp, expired_max, eviction, commands)| CommandBatchLogEntry {
             stamp: LogTime(stamp),
             expired_max,
             eviction,
@@ -259,13 +262,13 @@ pub(super) fn any_entry() -> impl Strategy<Value = CommandEntry> {
 }
 
 /// Any result of a single command or a transaction, with its mode.
-pub(super) fn any_write_result() -> impl Strategy<Value = (WriteResult, RequestMode)> {
+pub(super) fn any_write_result() -> impl Strategy<Value = (WriteResult, WriteAtomicityMode)> {
     let deadline = || proptest::option::of((NOW.0 + 1..=u64::MAX).prop_map(LogTime));
     let ran = prop_oneof![
-        (any::<bool>(), deadline()).prop_map(|(created, deadline)| KeyResult::Stored { created, deadline }),
-        any::<bool>().prop_map(|existed| KeyResult::Deleted { existed }),
+        (any::<bool>(), deadline()).prop_map(|(created, deadline)| KeyCommandResult::Stored { created, deadline }),
+        any::<bool>().prop_map(|existed| KeyCommandResult::Deleted { existed }),
         (any_increment_outcome(), deadline())
-            .prop_map(|(sum, deadline)| KeyResult::Incremented(IncrementResult { deadline, ..sum })),
+            .prop_map(|(sum, deadline)| KeyCommandResult::Incremented(IncrementResult { deadline, ..sum })),
     ];
     let single = prop_oneof![
         3 => ran.prop_map(|result| WriteResult::executed([result])),
@@ -284,5 +287,5 @@ pub(super) fn any_write_result() -> impl Strategy<Value = (WriteResult, RequestM
             }
         ),
     ];
-    prop_oneof![(single, Just(RequestMode::Single)), (transacted, Just(transaction_mode()))]
+    prop_oneof![(single, Just(WriteAtomicityMode::Single)), (transacted, Just(transaction_mode()))]
 }

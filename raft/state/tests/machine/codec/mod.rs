@@ -6,17 +6,20 @@ use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use steadfast_codec::types::{
-    ClusterId, GroupId, Key, LogTime, MapEpoch, NodeId, OperationId, ReplicaId, Revision, ShardId, Slot, TtlMs, Value,
+    ClusterId, GroupId, Key, LogTime, MembershipOperationId, NodeId, ReplicaId, Revision, ShardId, Slot, SlotMapEpoch,
+    TtlMs, Value,
 };
 use steadfast_codec::{Decode, DecodeError, Encode, limits};
 use steadfast_state::entry::codec::*;
 use steadfast_state::entry::eviction::{EvictionDirective, EvictionPolicy};
 use steadfast_state::entry::increment::{IncrementCommand, IncrementError, IncrementResult, IncrementTtlPolicy};
-use steadfast_state::entry::membership::{MapDecision, MembershipRequest, NodeAddresses};
-use steadfast_state::entry::meta::{GroupPhase, InitialClusterMap, MetaCommand, ShardRecord};
-use steadfast_state::entry::reply::{AbortReason, CommandReply, CommandResult, KeyResult, VersionedValue, WriteResult};
-use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, RequestMode, WriteRequest};
-use steadfast_state::entry::{CommandEntry, LogCommand};
+use steadfast_state::entry::membership::{ClusterMapDecision, MembershipRequest, NodeAddresses};
+use steadfast_state::entry::meta::{GroupCreationPhase, InitialClusterMap, MetaCommand, ShardRecord};
+use steadfast_state::entry::reply::{
+    AbortReason, CommandReply, CommandResult, KeyCommandResult, VersionedValue, WriteResult,
+};
+use steadfast_state::entry::request::{Condition, KeyCommand, Predicate, WriteAtomicityMode, WriteRequest};
+use steadfast_state::entry::{CommandBatchLogEntry, LogCommand};
 
 use self::any::{any_entry, any_write_result};
 
@@ -55,7 +58,7 @@ fn assert_command_bytes(command: &LogCommand, golden: &str) {
 
 const NOW: LogTime = LogTime(9);
 
-fn encode_result(result: &WriteResult, mode: &RequestMode) -> Bytes {
+fn encode_result(result: &WriteResult, mode: &WriteAtomicityMode) -> Bytes {
     let mut out = BytesMut::new();
     encode_write_result(result, mode, (Revision(7), NOW), &mut out);
     out.freeze()
@@ -63,7 +66,7 @@ fn encode_result(result: &WriteResult, mode: &RequestMode) -> Bytes {
 
 /// Checks that a result survives the wire, whole or not at all.
 #[track_caller]
-pub(crate) fn check_round_trip(result: &WriteResult, mode: &RequestMode) {
+pub(crate) fn check_round_trip(result: &WriteResult, mode: &WriteAtomicityMode) {
     let mut bytes = encode_result(result, mode);
     assert!((0..bytes.len()).all(|len| decode_write_result(&mut bytes.slice(..len), NOW).is_err()));
     assert_eq!(decode_write_result(&mut bytes, NOW).as_ref(), Ok(result));
@@ -71,16 +74,18 @@ pub(crate) fn check_round_trip(result: &WriteResult, mode: &RequestMode) {
 }
 
 /// Returns a reply as 0.1 and 0.2 encoded it. It never leaves a node so, but the digests of their logs are over it.
-pub(crate) fn encode_legacy_reply(reply: &CommandReply, mode: &RequestMode) -> Bytes {
+pub(crate) fn encode_legacy_reply(reply: &CommandReply, mode: &WriteAtomicityMode) -> Bytes {
     let result = match &reply.result {
         CommandResult::WrongShard { epoch } => (4_u8, epoch).to_bytes(),
         CommandResult::Owned { epoch } => (5_u8, epoch).to_bytes(),
         CommandResult::Meta { version, changed } => (6_u8, version, changed).to_bytes(),
         CommandResult::OverLimit(violation) => (12_u8, violation).to_bytes(),
         CommandResult::Write(result) => match (mode, result.results()) {
-            (RequestMode::Single, [KeyResult::Stored { created, deadline }]) => (1_u8, created, deadline).to_bytes(),
-            (RequestMode::Single, [KeyResult::Deleted { existed }]) => (2_u8, existed).to_bytes(),
-            (RequestMode::Single, [KeyResult::Incremented(sum)]) => (7_u8, sum).to_bytes(),
+            (WriteAtomicityMode::Single, [KeyCommandResult::Stored { created, deadline }]) => {
+                (1_u8, created, deadline).to_bytes()
+            }
+            (WriteAtomicityMode::Single, [KeyCommandResult::Deleted { existed }]) => (2_u8, existed).to_bytes(),
+            (WriteAtomicityMode::Single, [KeyCommandResult::Incremented(sum)]) => (7_u8, sum).to_bytes(),
             // As on the wire, but for the tag.
             _ => {
                 let mut bytes = encode_result(result, mode).to_vec();
@@ -92,8 +97,8 @@ pub(crate) fn encode_legacy_reply(reply: &CommandReply, mode: &RequestMode) -> B
     [result, (reply.applied, reply.log_time).to_bytes()].concat().into()
 }
 
-fn transaction_mode() -> RequestMode {
-    RequestMode::Transaction { otherwise: Vec::new(), read_bytes_max: 0 }
+fn transaction_mode() -> WriteAtomicityMode {
+    WriteAtomicityMode::Transaction { otherwise: Vec::new(), read_bytes_max: 0 }
 }
 
 fn put_command(ttl: Option<u64>, predicate: Option<Predicate>) -> LogCommand {
@@ -120,7 +125,7 @@ fn delete_v1_matches_golden_bytes() {
 
 #[test]
 fn own_slots_v1_matches_golden_bytes() {
-    let own = |ranges| LogCommand::OwnSlots { slots: slot_ranges(ranges), epoch: MapEpoch(1) };
+    let own = |ranges| LogCommand::OwnSlots { slots: slot_ranges(ranges), epoch: SlotMapEpoch(1) };
     assert_command_bytes(&own(&[]), "03 0000000000000001 0000");
     assert_command_bytes(&own(&[(0, 5460), (16383, 16383)]), "03 0000000000000001 0002 0000 1554 3fff 3fff");
 }
@@ -139,12 +144,12 @@ fn meta_commands_v1_match_golden_bytes() {
     let group = GroupId::first_attempt(ShardId(1));
     let record = ShardRecord {
         group,
-        phase: GroupPhase::Creating,
+        phase: GroupCreationPhase::Creating,
         replicas: vec![ReplicaId::new(NodeId(2), 1), ReplicaId::new(NodeId(1), 1)],
         slots: slot_ranges(&[(0, 16383)]),
-        epoch: MapEpoch(3),
+        epoch: SlotMapEpoch(3),
     };
-    let active = ShardRecord { phase: GroupPhase::Active, ..record.clone() };
+    let active = ShardRecord { phase: GroupCreationPhase::Active, ..record.clone() };
     let nodes = vec![(NodeId(1), addresses("a", "")), (NodeId(2), addresses("b", "c"))];
     let meta = GroupId::first_attempt(ShardId(0));
     let shards = vec![ShardRecord { group: meta, slots: vec![], ..active }, record];
@@ -158,7 +163,7 @@ fn meta_commands_v1_match_golden_bytes() {
          0001 0000 3fff",
     );
     assert_command_bytes(
-        &LogCommand::Meta(MetaCommand::Activate { group, epoch: MapEpoch(3) }),
+        &LogCommand::Meta(MetaCommand::Activate { group, epoch: SlotMapEpoch(3) }),
         "04 02 0000000100000001 0000000000000003",
     );
     let announce = MetaCommand::Announce { node: NodeId(2), addresses: addresses("b", "c") };
@@ -173,20 +178,20 @@ fn membership_v1_matches_golden_bytes() {
     let changed = MetaCommand::MembershipChanged { shard: ShardId(3), number: 9, completed: true };
     check(changed, "04 06 00000003 0000000000000009 01");
 
-    let decide = |decision: MapDecision, hex: &str| {
-        let command = MetaCommand::Decide { at: MapEpoch(5), decision: Box::new(decision) };
+    let decide = |decision: ClusterMapDecision, hex: &str| {
+        let command = MetaCommand::Decide { at: SlotMapEpoch(5), decision: Box::new(decision) };
         check(command, &format!("04 07 0000000000000005 {hex}"));
     };
     let nodes = vec![NodeId(2), NodeId(1)];
-    decide(MapDecision::Place { shard: ShardId(3), nodes }, "02 00000003 0002 00000002 00000001");
-    decide(MapDecision::RollBack { shard: ShardId(3) }, "03 00000003");
-    decide(MapDecision::RemoveNode { node: NodeId(2) }, "04 00000002");
-    let end = |failed| MapDecision::End { operation: OperationId(7), failed };
+    decide(ClusterMapDecision::Place { shard: ShardId(3), nodes }, "02 00000003 0002 00000002 00000001");
+    decide(ClusterMapDecision::RollBack { shard: ShardId(3) }, "03 00000003");
+    decide(ClusterMapDecision::RemoveNode { node: NodeId(2) }, "04 00000002");
+    let end = |failed| ClusterMapDecision::End { operation: MembershipOperationId(7), failed };
     decide(end(None), "05 0000000000000007 00");
     decide(end(Some("no".into())), "05 0000000000000007 01 0002 6e6f");
 
     let begin = |request: MembershipRequest, hex: &str| {
-        let decision = MapDecision::Begin { request, requested_by: "me".into(), history_max: 4 };
+        let decision = ClusterMapDecision::Begin { request, requested_by: "me".into(), history_max: 4 };
         decide(decision, &format!("01 0002 6d65 0004 {hex}"));
     };
     let addresses = || NodeAddresses { peer: "a".into(), http: "b".into() };
@@ -260,7 +265,7 @@ fn transaction_v1_matches_golden_bytes() {
 #[test]
 fn entry_v1_matches_golden_bytes() {
     let commands = vec![put_command(None, None), delete_command(None)];
-    let entry = CommandEntry { stamp: LogTime(1_700_000_000_000), expired_max: 256, eviction: None, commands };
+    let entry = CommandBatchLogEntry { stamp: LogTime(1_700_000_000_000), expired_max: 256, eviction: None, commands };
     let golden = unhex(
         "01 0000018bcfe56800 00000100 0002
          01 00 00 0001 6b 00000002 7677
@@ -269,7 +274,7 @@ fn entry_v1_matches_golden_bytes() {
     assert_eq!(encode_entry(&entry), golden);
     assert_eq!(decode_entry(&golden), Ok(entry));
 
-    let tick = CommandEntry { stamp: LogTime(1), expired_max: 2, eviction: None, commands: vec![] };
+    let tick = CommandBatchLogEntry { stamp: LogTime(1), expired_max: 2, eviction: None, commands: vec![] };
     let golden = unhex("01 0000000000000001 00000002 0000");
     assert_eq!(golden.len(), ENTRY_HEADER_BYTES);
     assert_eq!(encode_entry(&tick), golden);
@@ -287,7 +292,7 @@ fn entry_v2_matches_golden_bytes() {
     };
     let commands = vec![delete_command(None)];
     let eviction = Some(eviction);
-    let entry = CommandEntry { stamp: LogTime(1), expired_max: 2, eviction, commands };
+    let entry = CommandBatchLogEntry { stamp: LogTime(1), expired_max: 2, eviction, commands };
     let golden = unhex(
         "02 0000000000000001 00000002
          02 0000000000000009 00000007 0002 00000001 000000ff
@@ -309,35 +314,35 @@ fn entry_v3_matches_golden_bytes() {
 
 #[test]
 fn replies_v1_match_golden_bytes() {
-    let check = |mode: &RequestMode, result, golden: &str| {
+    let check = |mode: &WriteAtomicityMode, result, golden: &str| {
         let reply = CommandReply { result, applied: Revision(7), log_time: NOW };
         let golden = unhex(&format!("{golden} 0000000000000007 0000000000000009"));
         assert_eq!(encode_legacy_reply(&reply, mode), golden);
     };
-    let single = |result, golden| check(&RequestMode::Single, CommandResult::Write(result), golden);
+    let single = |result, golden| check(&WriteAtomicityMode::Single, CommandResult::Write(result), golden);
     let ran = |result, golden| single(WriteResult::executed([result]), golden);
     let deadline = Some(LogTime(3));
-    ran(KeyResult::Stored { created: true, deadline: None }, "01 01 00");
-    ran(KeyResult::Stored { created: false, deadline }, "01 00 01 0000000000000003");
-    ran(KeyResult::Deleted { existed: true }, "02 01");
-    ran(KeyResult::Deleted { existed: false }, "02 00");
+    ran(KeyCommandResult::Stored { created: true, deadline: None }, "01 01 00");
+    ran(KeyCommandResult::Stored { created: false, deadline }, "01 00 01 0000000000000003");
+    ran(KeyCommandResult::Deleted { existed: true }, "02 01");
+    ran(KeyCommandResult::Deleted { existed: false }, "02 00");
     single(WriteResult::ConditionFailed { current: None }, "03 00");
     single(WriteResult::ConditionFailed { current: Some(Revision(4)) }, "03 01 0000000000000004");
-    let other = |result, golden| check(&RequestMode::Single, result, golden);
-    other(CommandResult::WrongShard { epoch: MapEpoch(5) }, "04 0000000000000005");
-    other(CommandResult::Owned { epoch: MapEpoch(6) }, "05 0000000000000006");
-    other(CommandResult::Meta { version: MapEpoch(6), changed: true }, "06 0000000000000006 01");
-    let sum = KeyResult::Incremented(IncrementResult { value: -2, created: true, deadline });
+    let other = |result, golden| check(&WriteAtomicityMode::Single, result, golden);
+    other(CommandResult::WrongShard { epoch: SlotMapEpoch(5) }, "04 0000000000000005");
+    other(CommandResult::Owned { epoch: SlotMapEpoch(6) }, "05 0000000000000006");
+    other(CommandResult::Meta { version: SlotMapEpoch(6), changed: true }, "06 0000000000000006 01");
+    let sum = KeyCommandResult::Incremented(IncrementResult { value: -2, created: true, deadline });
     ran(sum.clone(), "07 fffffffffffffffe 01 01 0000000000000003");
     single(failed_increment_result(IncrementError::NotANumber), "08 01");
     single(failed_increment_result(IncrementError::OutOfBounds { current: 4 }), "08 02 0000000000000004");
     single(failed_increment_result(IncrementError::Overflow { current: 4 }), "08 03 0000000000000004");
     let got = VersionedValue { value: test_value("v"), revision: Revision(4), deadline };
     let results = vec![
-        KeyResult::Found(Some(got)),
-        KeyResult::Found(None),
-        KeyResult::Stored { created: true, deadline: None },
-        KeyResult::Deleted { existed: true },
+        KeyCommandResult::Found(Some(got)),
+        KeyCommandResult::Found(None),
+        KeyCommandResult::Stored { created: true, deadline: None },
+        KeyCommandResult::Deleted { existed: true },
         sum,
     ];
     let transacted = |result, golden| check(&transaction_mode(), CommandResult::Write(result), golden);
@@ -359,26 +364,26 @@ fn failed_increment_result(error: IncrementError) -> WriteResult {
 /// Released nodes send and expect these bytes.
 #[test]
 fn forwarded_result_encoding_is_stable() {
-    let check = |mode: &RequestMode, result, golden: &str| {
+    let check = |mode: &WriteAtomicityMode, result, golden: &str| {
         assert_eq!(encode_result(&result, mode), unhex(golden));
         check_round_trip(&result, mode);
     };
-    let single = |result, golden| check(&RequestMode::Single, result, golden);
+    let single = |result, golden| check(&WriteAtomicityMode::Single, result, golden);
     let ran = |result, golden| single(WriteResult::executed([result]), golden);
     let deadline = Some(LogTime(NOW.0 + 3));
-    ran(KeyResult::Stored { created: true, deadline: None }, "01 01 0000000000000007 00");
-    ran(KeyResult::Stored { created: false, deadline }, "01 00 0000000000000007 01 0000000000000003");
-    ran(KeyResult::Deleted { existed: true }, "02 01 0000000000000007");
+    ran(KeyCommandResult::Stored { created: true, deadline: None }, "01 01 0000000000000007 00");
+    ran(KeyCommandResult::Stored { created: false, deadline }, "01 00 0000000000000007 01 0000000000000003");
+    ran(KeyCommandResult::Deleted { existed: true }, "02 01 0000000000000007");
     single(WriteResult::ConditionFailed { current: Some(Revision(4)) }, "03 01 0000000000000004");
     ran(
-        KeyResult::Incremented(IncrementResult { value: -2, created: true, deadline }),
+        KeyCommandResult::Incremented(IncrementResult { value: -2, created: true, deadline }),
         "04 fffffffffffffffe 01 0000000000000007 01 0000000000000003",
     );
     single(failed_increment_result(IncrementError::OutOfBounds { current: 4 }), "05 02 0000000000000004");
-    let deleted = WriteResult::executed([KeyResult::Deleted { existed: false }]);
+    let deleted = WriteResult::executed([KeyCommandResult::Deleted { existed: false }]);
     check(&transaction_mode(), deleted, "06 01 00 0001 03 00");
     check(&transaction_mode(), failed_increment_result(IncrementError::NotANumber), "07 01 0000 01 01");
-    let batch = RequestMode::Batch(Default::default());
+    let batch = WriteAtomicityMode::Batch(Default::default());
     check(&batch, WriteResult::ConditionFailed { current: None }, "08 00");
     check(&batch, WriteResult::executed([]), "08 01 00000000");
 }
@@ -391,7 +396,7 @@ fn assert_decode_error(bytes: &str, error: DecodeError) {
 const HEADER: &str = "01 0000000000000001 00000002";
 
 #[test]
-fn unknown_versions_and_tags_are_refused() {
+fn log_entry_decoding_refuses_unknown_versions_and_tags() {
     assert_decode_error("04", DecodeError::UnknownVersion { what: "an entry", found: 4, known: 3 });
     assert_decode_error("00", DecodeError::UnknownVersion { what: "an entry", found: 0, known: 3 });
     let refused = |rest: &str, what, tag| {
@@ -410,12 +415,12 @@ fn unknown_versions_and_tags_are_refused() {
 }
 
 #[test]
-fn trailing_bytes_are_refused() {
+fn log_entry_decoding_refuses_trailing_bytes() {
     assert_decode_error(&format!("{HEADER} 0000 00"), DecodeError::TrailingBytes { bytes: 1 });
 }
 
 #[test]
-fn out_of_bounds_fields_are_refused() {
+fn log_entry_decoding_refuses_out_of_bounds_fields() {
     let refused = |rest: &str, what| {
         let error = decode_entry(&unhex(&format!("{HEADER} {rest}"))).unwrap_err().to_string();
         assert!(error.starts_with(&format!("a {what} is out of bounds")), "{error}");
@@ -456,11 +461,11 @@ fn out_of_bounds_fields_are_refused() {
 }
 
 #[test]
-fn every_truncation_is_detected() {
+fn log_entry_decoding_detects_every_truncation() {
     let ttl = Some(1);
-    let own = LogCommand::OwnSlots { slots: slot_ranges(&[(1, 2)]), epoch: MapEpoch(1) };
+    let own = LogCommand::OwnSlots { slots: slot_ranges(&[(1, 2)]), epoch: SlotMapEpoch(1) };
     let commands = vec![put_command(ttl, Some(Predicate::RevisionIs(Revision(1)))), own];
-    let bytes = encode_entry(&CommandEntry { stamp: LogTime(1), expired_max: 1, eviction: None, commands });
+    let bytes = encode_entry(&CommandBatchLogEntry { stamp: LogTime(1), expired_max: 1, eviction: None, commands });
     for len in 0..bytes.len() {
         assert_eq!(decode_entry(&bytes.slice(..len)), Err(DecodeError::Truncated), "cut to {len}");
     }
@@ -469,7 +474,7 @@ fn every_truncation_is_detected() {
 #[test]
 fn decoding_copies_neither_keys_nor_values() {
     let commands = vec![put_command(None, None)];
-    let bytes = encode_entry(&CommandEntry { stamp: LogTime(1), expired_max: 1, eviction: None, commands });
+    let bytes = encode_entry(&CommandBatchLogEntry { stamp: LogTime(1), expired_max: 1, eviction: None, commands });
     let entry = decode_entry(&bytes).unwrap();
     let [KeyCommand::Put { key, value, .. }] = &entry.commands[0].as_write_request().unwrap().commands[..] else {
         unreachable!("a put was encoded");
@@ -480,7 +485,7 @@ fn decoding_copies_neither_keys_nor_values() {
 
 /// They are moved between queues. They hold one command or result without an allocation, and no more.
 #[test]
-fn commands_and_results_stay_small() {
+fn command_and_reply_types_stay_small_in_memory() {
     assert!(size_of::<LogCommand>() <= 200, "{}", size_of::<LogCommand>());
     assert!(size_of::<CommandReply>() <= 104, "{}", size_of::<CommandReply>());
 }
@@ -494,15 +499,19 @@ fn the_largest_command_fits_in_an_entry() {
         KeyCommand::Put { key, value, ttl: Some(TtlMs(limits::TTL_MS_MAX)) },
         condition,
     ));
-    let entry =
-        CommandEntry { stamp: LogTime(u64::MAX), expired_max: u32::MAX, eviction: None, commands: vec![largest] };
+    let entry = CommandBatchLogEntry {
+        stamp: LogTime(u64::MAX),
+        expired_max: u32::MAX,
+        eviction: None,
+        commands: vec![largest],
+    };
     assert_eq!(decode_entry(&encode_entry(&entry)), Ok(entry));
 }
 
 #[test]
 #[should_panic(expected = "a slot range is out of bounds")]
 fn encoding_non_canonical_slots_panics() {
-    encode_command(&LogCommand::OwnSlots { slots: slot_ranges(&[(5, 6), (7, 8)]), epoch: MapEpoch(1) });
+    encode_command(&LogCommand::OwnSlots { slots: slot_ranges(&[(5, 6), (7, 8)]), epoch: SlotMapEpoch(1) });
 }
 
 #[test]
@@ -517,7 +526,7 @@ fn encoding_an_unrepresentable_request_panics() {
 fn encoding_an_oversized_entry_panics() {
     let value = Value::try_from(Bytes::from(vec![0; limits::VALUE_BYTES_MAX])).unwrap();
     let put = |name| LogCommand::Write(KeyCommand::Put { key: test_key(name), value: value.clone(), ttl: None }.into());
-    encode_entry(&CommandEntry {
+    encode_entry(&CommandBatchLogEntry {
         stamp: LogTime(1),
         expired_max: 1,
         eviction: None,

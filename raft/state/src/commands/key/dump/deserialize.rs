@@ -7,8 +7,8 @@ use steadfast_codec::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use steadfast_codec::types::{LogTime, Value};
 use steadfast_rdb::types::*;
 use steadfast_rdb::{
-    CollectionEncoding, CollectionKind, DumpPayload, RdbDecoder, RdbItem, RdbPendingEntry, RdbScore, RdbStreamId,
-    StringLimits, malformed_collection_error,
+    CollectionKind, DumpPayload, RdbCollectionEncoding, RdbCollectionItem, RdbDecoder, RdbPendingEntry, RdbScore,
+    RdbStreamId, RdbStringLimits, malformed_collection_error,
 };
 
 use super::serialize::RDB_TYPE_BLOOM;
@@ -24,7 +24,8 @@ use crate::values::stream::{Stream, entry_fits};
 /// The latest version whose values are known to be the same.
 const RDB_VERSION_MAX: u16 = 12;
 /// A snapshot with a longer item could not be loaded.
-const LIMITS: StringLimits = StringLimits { string_bytes_max: VALUE_BYTES_MAX, compact_bytes_max: VALUE_BYTES_MAX };
+const LIMITS: RdbStringLimits =
+    RdbStringLimits { string_bytes_max: VALUE_BYTES_MAX, compact_bytes_max: VALUE_BYTES_MAX };
 
 pub(super) fn decode_dump_payload(bytes: &[u8]) -> Result<KeyContent, Failure> {
     let payload = DumpPayload::parse(bytes).ok_or(limit::BAD_RESTORE_PAYLOAD)?;
@@ -50,8 +51,8 @@ fn read_collection(rdb_type: u8, decoder: &mut RdbDecoder<&[u8]>) -> Option<Coll
         | RDB_TYPE_ZSET_2
         | RDB_TYPE_LIST_ZIPLIST..=RDB_TYPE_STREAM_LISTPACKS_3
         | RDB_TYPE_HASH_METADATA
-        | RDB_TYPE_HASH_LISTPACK_EX => CollectionEncoding::new(rdb_type, false)?,
-        RDB_TYPE_BLOOM => CollectionEncoding::new(RDB_TYPE_LIST, false)?,
+        | RDB_TYPE_HASH_LISTPACK_EX => RdbCollectionEncoding::new(rdb_type, false)?,
+        RDB_TYPE_BLOOM => RdbCollectionEncoding::new(RDB_TYPE_LIST, false)?,
         _ => return None,
     };
     let mut collection = match encoding.kind {
@@ -62,7 +63,7 @@ fn read_collection(rdb_type: u8, decoder: &mut RdbDecoder<&[u8]>) -> Option<Coll
         CollectionKind::Hash => Collection::Hash(Default::default()),
         CollectionKind::Stream => {
             // It exists even without entries.
-            let mut builder = StreamBuilder::default();
+            let mut builder = RestoredStreamBuilder::default();
             encoding.read(decoder, |item| builder.add(item).ok_or_else(malformed_collection_error)).ok()?;
             return Some(builder.stream.into());
         }
@@ -73,19 +74,19 @@ fn read_collection(rdb_type: u8, decoder: &mut RdbDecoder<&[u8]>) -> Option<Coll
 }
 
 /// Returns false if the item is invalid, oversized or a duplicate.
-fn add_item(collection: &mut Collection, item: RdbItem) -> bool {
+fn add_item(collection: &mut Collection, item: RdbCollectionItem) -> bool {
     match (collection, item) {
-        (Collection::List(list), RdbItem::Element(element)) => {
+        (Collection::List(list), RdbCollectionItem::Element(element)) => {
             list.push(&element);
             true
         }
-        (Collection::Set(set), RdbItem::Element(member)) => set.add(&member),
-        (Collection::Bloom(filter), RdbItem::Element(record)) => filter.load_record(&record),
-        (Collection::Hash(hash), RdbItem::Field { name, value, expires_at_ms }) => {
+        (Collection::Set(set), RdbCollectionItem::Element(member)) => set.add(&member),
+        (Collection::Bloom(filter), RdbCollectionItem::Element(record)) => filter.load_record(&record),
+        (Collection::Hash(hash), RdbCollectionItem::Field { name, value, expires_at_ms }) => {
             let deadline = (expires_at_ms != 0).then_some(LogTime(expires_at_ms));
             deadline.is_none_or(|it| it <= FIELD_DEADLINE_MAX) && hash.restore_field(&name, &value, deadline)
         }
-        (Collection::SortedSet(set), RdbItem::Member { name, score }) => {
+        (Collection::SortedSet(set), RdbCollectionItem::Member { name, score }) => {
             let score = match score {
                 RdbScore::Binary(score) => Some(score).filter(|score| !score.is_nan()),
                 RdbScore::Text(text) => parse_float(&text).ok(),
@@ -97,7 +98,7 @@ fn add_item(collection: &mut Collection, item: RdbItem) -> bool {
 }
 
 #[derive(Default)]
-struct StreamBuilder {
+struct RestoredStreamBuilder {
     stream: Stream,
     /// The last group, its pending entries in the order of their ids, and its last consumer.
     group: Option<ConsumerGroup>,
@@ -105,40 +106,43 @@ struct StreamBuilder {
     consumer: u64,
 }
 
-impl StreamBuilder {
+impl RestoredStreamBuilder {
     /// Returns `None` if the item is invalid, oversized or out of order.
-    fn add(&mut self, item: RdbItem) -> Option<()> {
+    fn add(&mut self, item: RdbCollectionItem) -> Option<()> {
         let stream = &mut self.stream;
         let id_of = |[ms, sequence]: RdbStreamId| StreamEntryId::new(ms, sequence);
         match item {
-            RdbItem::StreamEntry { id, fields } => {
+            RdbCollectionItem::StreamEntry { id, fields } => {
                 let fields: Vec<_> = fields.into_iter().map(Bytes::from).collect();
                 (stream.metadata().last_id < id_of(id) && entry_fits(&fields)).then_some(())?;
                 stream.append_entry(id_of(id), &fields);
             }
-            RdbItem::Counters(counters) => {
+            RdbCollectionItem::Counters(counters) => {
                 let last = id_of(counters.last_generated_id);
                 (counters.length == stream.len() as u64 && stream.metadata().last_id <= last).then_some(())?;
                 stream.set_id_counters(last, id_of(counters.max_deleted_id), counters.entries_added);
             }
-            RdbItem::Group { name, last_id, entries_read, pending } => {
+            RdbCollectionItem::Group { name, last_id, entries_read, pending } => {
                 (name.len() <= KEY_BYTES_MAX && stream.group(&name).is_none()).then_some(())?;
                 let read = entries_read.or_else(|| stream.entries_added_up_to(id_of(last_id)));
                 let read = read.filter(|read| *read != u64::MAX);
                 self.group = Some(stream.add_group(&name, id_of(last_id), read));
                 self.pending = pending;
             }
-            RdbItem::Consumer { name, seen_at_ms } => {
+            RdbCollectionItem::Consumer { name, seen_at_ms } => {
                 (name.len() <= KEY_BYTES_MAX).then_some(())?;
                 self.consumer = stream.touch_consumer(self.group?, &name, LogTime(seen_at_ms)).number;
             }
-            RdbItem::ConsumerPending(id) => {
+            RdbCollectionItem::ConsumerPending(id) => {
                 let at = self.pending.binary_search_by_key(&id, |delivery| delivery.id).ok()?;
                 let RdbPendingEntry { delivered_at_ms, count: delivery_count, .. } = self.pending[at];
                 let (consumer, delivered_at) = (self.consumer, LogTime(delivered_at_ms));
                 stream.assign_pending(self.group?, id_of(id), PendingEntry { consumer, delivered_at, delivery_count });
             }
-            RdbItem::Element(_) | RdbItem::Field { .. } | RdbItem::Member { .. } | RdbItem::Oversized => return None,
+            RdbCollectionItem::Element(_)
+            | RdbCollectionItem::Field { .. }
+            | RdbCollectionItem::Member { .. }
+            | RdbCollectionItem::Oversized => return None,
         }
         Some(())
     }

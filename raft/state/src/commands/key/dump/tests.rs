@@ -11,7 +11,7 @@ use steadfast_rdb::types::RDB_TYPE_STREAM_LISTPACKS;
 use super::*;
 use crate::commands::number::parse_float;
 use crate::failure::Failure;
-use crate::keyspace::stored::StoredKey;
+use crate::keyspace::stored::StoredKeyValue;
 use crate::limit;
 use crate::values::bloom::Bloom;
 use crate::values::collection::{Collection, KeyContent};
@@ -56,7 +56,7 @@ fn build_sorted_set(pairs: &[Vec<u8>]) -> Collection {
     set.into()
 }
 
-fn encode_dump(stored: &StoredKey) -> Vec<u8> {
+fn encode_dump(stored: &StoredKeyValue) -> Vec<u8> {
     encode_dump_payload(&stored.content())
 }
 
@@ -197,9 +197,9 @@ proptest! {
     fn dump_and_restore_round_trip(value in vec(any::<u8>(), 0..70_000), it in any_collection()) {
         let key = Key::try_from(Bytes::from("k")).expect("short");
         let value = Value::try_from(Bytes::from(value)).expect("short");
-        let plain = StoredKey::new(&key, &value, Revision(1), None);
+        let plain = StoredKeyValue::new(&key, &value, Revision(1), None);
         prop_assert_eq!(decode_dump_payload(&encode_dump(&plain)), Ok(KeyContent::Value(value)));
-        let stored = StoredKey::from_collection(&key, it.clone(), Revision(1), None);
+        let stored = StoredKeyValue::from_collection(&key, it.clone(), Revision(1), None);
         prop_assert_eq!(decode_dump_payload(&encode_dump(&stored)), Ok(KeyContent::Collection(it)));
     }
 
@@ -220,17 +220,17 @@ fn bloom_filters_round_trip_through_dump() {
 
 fn round_trip(collection: Collection) -> Result<KeyContent, Failure> {
     let key = Key::try_from(Bytes::from("k")).unwrap();
-    decode_dump_payload(&encode_dump(&StoredKey::from_collection(&key, collection, Revision(1), None)))
+    decode_dump_payload(&encode_dump(&StoredKeyValue::from_collection(&key, collection, Revision(1), None)))
 }
 
 #[test]
-fn items_longer_than_a_value_are_refused() {
+fn restore_refuses_collection_items_over_the_value_size_limit() {
     let long = build_list(&[vec![0; limits::VALUE_BYTES_MAX + 1]]);
     assert_eq!(round_trip(long).err(), Some(limit::BAD_RESTORE_PAYLOAD));
 }
 
 #[test]
-fn redis_6_groups_get_entries_read_computed() {
+fn restore_computes_entries_read_for_redis_6_consumer_groups() {
     // No entries, the last id 5-0, and a group `g` that is there.
     let body = [vec![RDB_TYPE_STREAM_LISTPACKS], from_hex("0000050001016705000000")].concat();
     let Ok(KeyContent::Collection(Collection::Stream(stream))) =

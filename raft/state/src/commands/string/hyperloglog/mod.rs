@@ -8,7 +8,7 @@ use crate::commands::cost::Cost;
 use crate::commands::{CommandHandler, CommandSpec, KeySpec};
 use crate::entry::call::CallReply;
 use crate::failure::Failure;
-use crate::keyspace::ReadView;
+use crate::keyspace::KeyspaceReadView;
 use crate::permissions::AclCategory;
 
 mod sketch;
@@ -72,12 +72,12 @@ pub(crate) const PFMERGE: CommandSpec = CommandSpec {
     }),
 };
 
-fn find_sketch(view: &ReadView<'_>, key: &Key) -> Result<Option<HyperLogLog>, Failure> {
+fn find_sketch(view: &KeyspaceReadView<'_>, key: &Key) -> Result<Option<HyperLogLog>, Failure> {
     view.get_string(key)?.map(|stored| HyperLogLog::decode(stored.value_bytes())).transpose()
 }
 
 /// Returns the union of the sketches under `keys`. A missing key counts as empty.
-fn union_sketches(view: &ReadView<'_>, keys: &[Key]) -> Result<HyperLogLog, Failure> {
+fn union_sketches(view: &KeyspaceReadView<'_>, keys: &[Key]) -> Result<HyperLogLog, Failure> {
     if UNION_KEYS_MAX < keys.len() {
         return Err(Failure::limit_exceeded(format!("a union takes at most {UNION_KEYS_MAX} keys")));
     }

@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn merging_equals_adding_in_both_encodings() {
+    fn hyperloglog_merging_equals_adding_in_both_encodings() {
         for (middle, end) in [(10, 20), (10, 9_000), (8_990, 9_000), (5_000, 10_000)] {
             let mut merged = sketch_of_range(0..middle);
             merged.merge(&sketch_of_range(middle - 5..end));
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_high_rank_makes_a_sketch_dense() {
+    fn high_register_value_makes_a_hyperloglog_dense() {
         let registers = vec![(REGISTERS - 1, SPARSE_RANK_MAX + 1)];
         let value = HyperLogLog::Sparse(registers.clone()).encode();
         assert!(HyperLogLog::decode(&value) == Ok(HyperLogLog::Dense(pack_dense(&registers))));
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn corrupt_sketches_never_panic() {
+    fn corrupt_hyperloglogs_never_panic() {
         let (mut rng, mut used) = (SeededRng::new(1), 0);
         for (elements, rounds) in [(0, 500), (20, 3_000), (5_000, 20)] {
             let whole = sketch_of_range(0..elements).encode();
