@@ -37,7 +37,7 @@ const CONFINED_CRATES: &[(&str, &[&str])] = &[
 ];
 
 /// Names that use or depend on an unseeded generator: simulations must be deterministic.
-const CHANCES: &[&str] = &["HashMap", "HashSet", "RandomState", "ThreadRng", "thread_rng", "rng()"];
+const UNSEEDED_NAMES: &[&str] = &["HashMap", "HashSet", "RandomState", "ThreadRng", "thread_rng", "rand::rng"];
 
 /// What the state machine must not use of `std`, because replicas must agree. Its manifest keeps the rest out.
 const IMPURE_WORDS: &[&str] = &["SystemTime", "Instant", "HashMap", "HashSet", "RandomState"];
@@ -137,8 +137,8 @@ fn check_seeded_randomness(source: &RepoFile) -> Vec<String> {
     let mut complain = |number, what| complaints.push(format!("{}:{number}: {what}", source.path));
     let mut code = source.code_lines().peekable();
     while let Some((number, line)) = code.next() {
-        if CHANCES.iter().any(|chance| line.contains(chance)) {
-            complain(number, "chance comes from `runtime::random`");
+        if UNSEEDED_NAMES.iter().any(|chance| line.contains(chance)) {
+            complain(number, "randomness comes from `runtime::task_rng`");
         }
         if line.contains("tokio::sync") && has_word(line, "watch") {
             complain(number, "tokio wakes in any order; take `runtime::watch`");
@@ -399,7 +399,7 @@ mod bite {
     fn seeded_randomness_rule_catches_violations() {
         let wal = "raft/src/wal/mod.rs";
         assert_rule_catches(check_seeded_randomness, wal, "let m: HashMap<K, V>;", "let m: BTreeMap<K, V>;");
-        assert_rule_catches(check_seeded_randomness, wal, "rand::rng().random()", "runtime::random().random()");
+        assert_rule_catches(check_seeded_randomness, wal, "rand::rng().random()", "runtime::task_rng().random()");
         assert_rule_catches(
             check_seeded_randomness,
             wal,

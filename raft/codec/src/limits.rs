@@ -64,8 +64,8 @@ pub const VISITS_MAX: usize = 1 << 20;
 pub const QUICK_VISITS_MAX: usize = 1 << 13;
 /// Most bytes of replies that they build from collections there: a fraction of a millisecond.
 pub const QUICK_BYTES_MAX: usize = 1 << 18;
-/// Most steps of writes while blocking others: 20 ms or so. An entry that may take
-/// more is applied to a copy of the state, on a thread of its own.
+/// Most steps of writes while blocking others, at a microsecond or two each: 20 ms or so. An entry that may take more is
+/// applied to a copy of the state, on a thread of its own.
 pub const QUICK_STEPS_MAX: u64 = 1 << 14;
 /// Most such long reads of a node at the same time.
 pub const LONG_READS_MAX: usize = 2;
