@@ -233,7 +233,7 @@ async fn execute_item(
             Err(error) => request_error_item(&error, ReadOrWrite::Read, node),
         };
     }
-    match kv::write_counted(node, WriteRequest::single(command, predicate), deadline).await {
+    match kv::write_with_reset_ttl(node, WriteRequest::single(command, predicate), deadline).await {
         Ok((written, ends_in_ms)) => write_item(&written, ends_in_ms),
         Err(error) => request_error_item(&error, ReadOrWrite::Write, node),
     }

@@ -31,7 +31,7 @@ mod wait;
 
 pub(super) use response::abort_problem;
 
-pub(super) use incr::write_with_reset_ttl as write_counted;
+pub(super) use incr::write_with_reset_ttl;
 use request::{KeyOperation, KeyRequestParams};
 pub(super) use request::{parse_consistency, parse_route_header, parse_ttl};
 
